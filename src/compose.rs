@@ -210,9 +210,12 @@ impl ServerHandle {
             .collect();
         let mut prepared = PreparedServer::new(config).await?;
         note_address(&prepared);
-        let (api, store) = (prepared.api.clone(), prepared.store.clone());
-        let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
-        let (dir, lineage) = (prepared.config.data_dir.as_deref(), &prepared.material.lineage);
+        let api = prepared.api.clone();
+        let store = prepared.store.clone();
+        let stop = CancellationToken::new();
+        let mut tasks = tokio::task::JoinSet::new();
+        let dir = prepared.config.data_dir.as_deref();
+        let lineage = &prepared.material.lineage;
         let users = succession::KeyConsumers::new(dir, lineage, &api, &prepared.tokens)?;
         tasks.spawn(prepared.reporter.run(
             client::local(&api, observer(), "kontiki-status", None),
@@ -299,7 +302,8 @@ impl ServerHandle {
                 .run_until_cancelled_owned(renewal.run(users, adoptions))
                 .map(drop),
         );
-        let (peering, pod_ranges) = (prepared.peering, cluster.cluster_cidr.texts());
+        let peering = prepared.peering;
+        let pod_ranges = cluster.cluster_cidr.texts();
         Ok(Self {
             api,
             store,
@@ -458,10 +462,8 @@ fn spawn_content(
     let user = UserInfo::authenticated(manifests::USER, &[groups::MASTERS]);
     let client = controller_runtime::Client::new(client::local(api, user, "kontiki-manifests", None));
     let name = node.or(config.extras.name.clone()).unwrap_or_default();
-    let (name, folder) = (
-        format!("{name} ({})", config.advertise.ip()),
-        dir.join(manifests::FOLDER),
-    );
+    let name = format!("{name} ({})", config.advertise.ip());
+    let folder = dir.join(manifests::FOLDER);
     let store = store.clone();
     let applying = retrying("manifests", move || {
         manifests::ManifestController::new(client.clone(), store.clone(), name.clone(), folder.clone()).run()

@@ -82,7 +82,8 @@ pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
         path: path.to_owned(),
         why,
     };
-    let (tree, mut file) = (read_yaml(path)?, AdmissionFile::default());
+    let tree = read_yaml(path)?;
+    let mut file = AdmissionFile::default();
     if tree["kind"] == "PodSecurityConfiguration" {
         file.add("PodSecurity", tree, path).map_err(content)?;
         return Ok(file);
@@ -93,7 +94,8 @@ pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
         ));
     }
     let mut errors = values::keys::unknown(&tree, "apiVersion kind plugins{name path configuration}", "");
-    let (plugins, mut seen) = (kinds::tree::list_at(&tree, "plugins"), BTreeSet::new());
+    let plugins = kinds::tree::list_at(&tree, "plugins");
+    let mut seen = BTreeSet::new();
     for plugin in plugins {
         let name = kinds::tree::str_at(plugin, "name");
         if !seen.insert(name) {

@@ -40,10 +40,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_ends_at_its_deadline_and_not_before() {
         for (takes, expected) in [(0, (true, 0)), (4, (true, 4)), (6, (false, 5))] {
-            let (began, work) = (
-                Instant::now(),
-                in_box(|| tokio::time::sleep(Duration::from_secs(takes))),
-            );
+            let began = Instant::now();
+            let work = in_box(|| tokio::time::sleep(Duration::from_secs(takes)));
             let ended = before(began + Duration::from_secs(5), work).await;
             assert_eq!((ended.is_some(), began.elapsed().as_secs()), expected);
         }

@@ -97,10 +97,8 @@ pub struct StorageConverter {
 impl StorageConverter {
     /// A converter that encrypts and decrypts the objects of the store with these keys.
     pub fn new(keyring: Arc<Keyring>) -> Self {
-        let (catalog, codec) = (
-            Catalog::built_in().with_gates(FeatureGates::ALL),
-            StorageCodec::new(Some(keyring), false),
-        );
+        let catalog = Catalog::built_in().with_gates(FeatureGates::ALL);
+        let codec = StorageCodec::new(Some(keyring), false);
         Self {
             catalog,
             codec,
@@ -154,7 +152,8 @@ impl StorageConverter {
             return Err(invalid("it has no metadata"));
         }
         versions::upgrade_definition(&mut tree);
-        let (api_version, name) = (str_at(&tree, "apiVersion"), str_at(&tree, "kind"));
+        let api_version = str_at(&tree, "apiVersion");
+        let name = str_at(&tree, "kind");
         if let Some(kind) = self.built_in(api_version, name)? {
             return self.complete(kind, tree);
         }
@@ -198,7 +197,8 @@ impl StorageConverter {
     /// # Errors
     /// The key that has encrypted it is missing.
     pub fn etcd_value(&self, object: &StoredObject) -> Result<Vec<u8>, TransferError> {
-        let (json, resource) = (self.codec.plain(object).map_err(invalid)?, &*object.key.resource);
+        let json = self.codec.plain(object).map_err(invalid)?;
+        let resource = &*object.key.resource;
         let Some(kind) = self
             .catalog
             .stored_as(resource)
@@ -297,7 +297,8 @@ impl StorageConverter {
         )?;
         let place = definition.storage;
         version.clone_into(&mut definition.versions[place].name);
-        (definition.converted_by_webhook, definition.is_original) = (false, false);
+        definition.converted_by_webhook = false;
+        definition.is_original = false;
         let kind = Arc::new(ServedKind::custom(Arc::new(CustomStrategy::new(
             Arc::new(definition),
             place,

@@ -120,7 +120,8 @@ fn available(service: &Value) -> &Value {
 
 #[tokio::test]
 async fn requests_are_forwarded_with_the_identity_of_the_user() {
-    let (client, sea) = (client().await, Loopback::start(answer).await);
+    let client = client().await;
+    let sea = Loopback::start(answer).await;
     register(&client, &sea).await;
     let path = format!("{SERVICES}/v1.sea.example.net");
     let service = until(&client, &path, |_, service| {
@@ -161,7 +162,8 @@ async fn requests_are_forwarded_with_the_identity_of_the_user() {
         echo,
         json!({"method": "POST", "query": "dryRun=All", "body": body})
     );
-    let (connections, requests) = (sea.connections.load(Ordering::Relaxed), sea.count());
+    let connections = sea.connections.load(Ordering::Relaxed);
+    let requests = sea.count();
     for _ in 0..10 {
         must(&client, 200, "GET", &format!("{SEA}/whoami"), &Value::Null).await;
     }
@@ -189,10 +191,8 @@ async fn the_other_server_accepts_this_one_whichever_authority_of_a_rotation_it_
     let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.trust(&lineage, &lineage);
     api.bootstrap().await;
-    let (client, roots) = (
-        api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test"),
-        TrustedRoots::new(&lineage.roots()),
-    );
+    let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    let roots = TrustedRoots::new(&lineage.roots());
     let sea = Loopback::start_for(answer, Some(roots.clone())).await;
     register(&client, &sea).await;
     until(&client, SEA, |code, _| code == 200).await;
@@ -288,7 +288,8 @@ async fn a_server_that_does_not_answer_is_reported_and_not_asked() {
 /// The alerts KubeAggregatedAPIDown and KubeAggregatedAPIErrors of kube-prometheus read these metrics.
 #[tokio::test]
 async fn an_outage_shows_in_the_metrics() {
-    let (client, sea) = (client().await, Loopback::start(answer).await);
+    let client = client().await;
+    let sea = Loopback::start(answer).await;
     let until_line = async |line: &str| {
         let has_line = |page: &str| page.lines().any(|one| one == line);
         until(&client, "/metrics", |_, page| page.as_str().is_some_and(has_line)).await;
@@ -371,7 +372,8 @@ async fn the_group_versions_of_the_cluster_are_registered() {
 
 #[tokio::test]
 async fn the_other_server_gets_no_token_and_cannot_redirect() {
-    let (client, sea) = (client().await, Loopback::start(answer).await);
+    let client = client().await;
+    let sea = Loopback::start(answer).await;
     register(&client, &sea).await;
     until(&client, SEA, |code, _| code == 200).await;
     must(&client, 502, "GET", &format!("{SEA}/moved"), &Value::Null).await;

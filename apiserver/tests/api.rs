@@ -187,7 +187,8 @@ async fn services_never_share_an_address_or_a_port() {
             (answer["spec"]["clusterIP"].to_string(), answer["spec"]["ports"][0]["nodePort"].to_string())
         })
     });
-    let (mut addresses, mut ports) = (BTreeSet::new(), BTreeSet::new());
+    let mut addresses = BTreeSet::new();
+    let mut ports = BTreeSet::new();
     for create in creates.collect::<Vec<_>>() {
         let (address, port) = create.await.expect("no panic");
         assert!(addresses.insert(address));

@@ -106,7 +106,8 @@ fn letter(version: &str, name: &str, spec: &Value) -> Value {
 
 #[tokio::test]
 async fn objects_are_read_and_written_in_every_version() {
-    let (client, hook) = (client().await, Loopback::start(convert).await);
+    let client = client().await;
+    let hook = Loopback::start(convert).await;
     define(&client, &hook).await;
     let words = |words: &[&str]| json!({"words": words});
     let made = must(
@@ -208,7 +209,8 @@ async fn objects_are_read_and_written_in_every_version() {
 
 #[tokio::test]
 async fn lists_are_converted_in_batches_and_only_once() {
-    let (client, hook) = (client().await, Loopback::start(convert).await);
+    let client = client().await;
+    let hook = Loopback::start(convert).await;
     define(&client, &hook).await;
     for index in 0..20 {
         let spec = json!({"text": format!("{index} x"), "size": index});
@@ -262,7 +264,8 @@ async fn lists_are_converted_in_batches_and_only_once() {
 
 #[tokio::test]
 async fn watches_show_their_version() {
-    let (client, hook) = (client().await, Loopback::start(convert).await);
+    let client = client().await;
+    let hook = Loopback::start(convert).await;
     define(&client, &hook).await;
     must(
         &client,
@@ -317,7 +320,8 @@ async fn watches_show_their_version() {
 
 #[tokio::test]
 async fn a_broken_webhook_blocks_neither_the_storage_version_nor_the_deletion_of_the_definition() {
-    let (client, hook) = (client().await, Loopback::start(convert).await);
+    let client = client().await;
+    let hook = Loopback::start(convert).await;
     define(&client, &hook).await;
     must(
         &client,
@@ -382,7 +386,8 @@ async fn a_broken_webhook_blocks_neither_the_storage_version_nor_the_deletion_of
 
 #[tokio::test]
 async fn a_policy_gets_its_parameters_in_its_version_and_converts_each_once() {
-    let (client, hook) = (client().await, Loopback::start(convert).await);
+    let client = client().await;
+    let hook = Loopback::start(convert).await;
     define(&client, &hook).await;
     must(
         &client,

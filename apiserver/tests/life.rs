@@ -238,7 +238,8 @@ impl Specimen<'_> {
             .must(200, "GET", &self.path(), (TABLE, JSON), Vec::new())
             .await?
             .json();
-        let (columns, cells) = (&table["columnDefinitions"], &table["rows"][0]["cells"]);
+        let columns = &table["columnDefinitions"];
+        let cells = &table["rows"][0]["cells"];
         same("rows", &json!(table["rows"].as_array().map(Vec::len)), &json!(1))?;
         // Upstream has an age cell for addresses that has no column.
         let unnamed = usize::from(self.resource().kind == "IPAddress");
@@ -422,7 +423,8 @@ fn strip_drawn(tree: &mut Value) {
 
 /// Whether two objects are equal if empty values count as absent: protobuf has no empty lists, and Go prints many as null.
 fn same(what: &str, got: &Value, wanted: &Value) -> CheckResult<()> {
-    let (got, wanted) = (bare(got), bare(wanted));
+    let got = bare(got);
+    let wanted = bare(wanted);
     if got == wanted {
         Ok(())
     } else {
@@ -552,7 +554,8 @@ async fn every_kind_supports_every_operation_in_every_encoding() {
         .filter(|kind| has(kind, "create") && has(kind, "get"));
     for kind in kept {
         let resource = kind.resource();
-        let (group, version) = (resource.group.clone(), resource.version.clone());
+        let group = resource.group.clone();
+        let version = resource.version.clone();
         let collection = Collection {
             group,
             version,

@@ -52,7 +52,9 @@ async fn get(client: &LoopbackClient, path: &str, accept: &str, encoding: &str) 
         reply.headers().get(CONTENT_ENCODING).is_some(),
         encoding == "gzip"
     );
-    let (mut body, mut bytes, mut parts) = (reply.into_body(), Vec::new(), 0);
+    let mut body = reply.into_body();
+    let mut bytes = Vec::new();
+    let mut parts = 0;
     while let Some(frame) = body.frame().await {
         bytes.extend_from_slice(&frame.expect("whole").into_data().expect("data"));
         parts += 1;

@@ -179,10 +179,8 @@ async fn a_quota_without_counted_usage_refuses_new_objects() {
 
 #[tokio::test]
 async fn a_claim_for_more_devices_than_the_quota_has_is_refused() {
-    let (of_class, extended) = (
-        "gpu.deviceclass.resource.k8s.io/devices",
-        "requests.example.com/gpu",
-    );
+    let of_class = "gpu.deviceclass.resource.k8s.io/devices";
+    let extended = "requests.example.com/gpu";
     let api = crowd(
         json!({of_class: "2", extended: "9"}),
         json!({of_class: "0", extended: "0"}),

@@ -62,7 +62,8 @@ async fn outside_as(
     let answer = Arc::new(answer);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (acceptor, answer) = (acceptor.clone(), answer.clone());
+            let acceptor = acceptor.clone();
+            let answer = answer.clone();
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(stream).await else {
                     return;
@@ -202,10 +203,8 @@ impl IssuerKey {
 
     pub fn public(&self) -> Value {
         let point = self.pair.public_key().as_ref();
-        let (x, y) = (
-            URL_SAFE_NO_PAD.encode(&point[1..33]),
-            URL_SAFE_NO_PAD.encode(&point[33..]),
-        );
+        let x = URL_SAFE_NO_PAD.encode(&point[1..33]);
+        let y = URL_SAFE_NO_PAD.encode(&point[33..]);
         json!({"kty": "EC", "crv": "P-256", "alg": "ES256", "use": "sig", "kid": self.id, "x": x, "y": y})
     }
 
@@ -266,7 +265,8 @@ async fn tokens_of_an_issuer_are_accepted_also_after_a_key_rotation() {
     let old = IssuerKey::new("old");
     let published = Arc::new(Mutex::new(vec![old.public()]));
     let url = Arc::new(Mutex::new(String::new()));
-    let (documents, issuer) = (published.clone(), url.clone());
+    let documents = published.clone();
+    let issuer = url.clone();
     let port = outside(&outside_authority, move |path, _| {
         let url = issuer.lock().expect("no panic").clone();
         match path {
@@ -328,7 +328,8 @@ async fn tokens_of_an_issuer_are_accepted_also_after_a_key_rotation() {
 async fn an_issuer_may_have_a_self_signed_certificate() {
     let certificate = self_signed();
     let key = IssuerKey::new("one");
-    let (published, url) = (key.public(), Arc::new(Mutex::new(String::new())));
+    let published = key.public();
+    let url = Arc::new(Mutex::new(String::new()));
     let issuer = url.clone();
     let port = outside_as(&certificate, move |path, _| {
         let url = issuer.lock().expect("no panic").clone();
@@ -465,7 +466,9 @@ async fn proxy_to(port: u16) -> String {
 /// The proxy belongs to the process. The other tests use loopback addresses, which it never gets.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_hosts_outside_the_cluster_are_reached_through_the_proxy() {
-    let (authority, key, url) = (authority(), IssuerKey::new("one"), "https://issuer.invalid");
+    let authority = authority();
+    let key = IssuerKey::new("one");
+    let url = "https://issuer.invalid";
     let name = ["issuer.invalid".to_owned()];
     let certificate = authority
         .server("issuer", &name, jiff::Timestamp::now())

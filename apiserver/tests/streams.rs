@@ -231,7 +231,8 @@ async fn links_and_redirects_stay_behind_the_proxy() {
 
 #[tokio::test]
 async fn a_node_on_loopback_has_logs_but_no_proxy() {
-    let (client, port) = (client_of(false).await, application().await);
+    let client = client_of(false).await;
+    let port = application().await;
     let named = json!({"metadata": {"name": "m"}, "status": {"addresses": [{"type": "Hostname", "address": "localhost"}]}});
     assert_eq!(send(&client, "POST", "/api/v1/nodes", &named).await.0, 201);
     for node in ["n".to_owned(), format!("n:{port}"), format!("m:{port}")] {
@@ -260,7 +261,8 @@ async fn a_node_on_loopback_has_logs_but_no_proxy() {
 
 #[tokio::test]
 async fn an_upgrade_carries_no_credential_and_is_not_redirected() {
-    let (client, port) = (client().await, application().await);
+    let client = client().await;
+    let port = application().await;
     let upgrade = async |path: &str| {
         let request = Request::get(format!("/api/v1/nodes/n:{port}/proxy/{path}"))
             .header("connection", "upgrade")

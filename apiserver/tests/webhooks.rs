@@ -72,8 +72,8 @@ fn answer(parts: &Parts, review: &Value) -> (u16, Value) {
                 .unwrap_or_default()
                 .replace("SOURCE", "metrics");
             let patch = json!([{"op": "replace", "path": "/data/d", "value": value}]);
-            (response["patchType"], response["patch"]) =
-                (json!("JSONPatch"), json!(STANDARD.encode(patch.to_string())));
+            response["patchType"] = json!("JSONPatch");
+            response["patch"] = json!(STANDARD.encode(patch.to_string()));
         }
         // Appends a letter to the annotation `trail`.
         ["trail", letter] => {
@@ -171,7 +171,8 @@ fn map(name: &str, labels: &Value) -> Value {
 
 #[tokio::test]
 async fn a_webhook_refuses_what_its_selectors_match() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let selector = json!({"objectSelector": {"matchLabels": {"do": "deny"}}});
     configure(
         &client,
@@ -222,7 +223,8 @@ async fn a_webhook_refuses_what_its_selectors_match() {
 
 #[tokio::test]
 async fn a_refusal_ends_the_deletion_of_a_collection() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let maps = "/api/v1/namespaces/a/configmaps";
     must(
         &client,
@@ -272,7 +274,8 @@ async fn a_refusal_ends_the_deletion_of_a_collection() {
 
 #[tokio::test]
 async fn mutating_webhooks_run_in_order_and_again_after_changes() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let again = json!({"reinvocationPolicy": "IfNeeded"});
     configure(
         &client,
@@ -303,7 +306,8 @@ async fn mutating_webhooks_run_in_order_and_again_after_changes() {
 
 #[tokio::test]
 async fn a_broken_webhook_follows_its_failure_policy() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let selector = |label: &str| json!({"matchLabels": {"do": label}});
     let ignored = json!({"objectSelector": selector("ignore"), "failurePolicy": "Ignore"});
     let failing = hooks.hook("fail", "broken", &json!({"objectSelector": selector("fail")}));
@@ -324,7 +328,8 @@ async fn a_broken_webhook_follows_its_failure_policy() {
 
 #[tokio::test]
 async fn match_conditions_select_requests() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let full = "object.data.full == 'yes' && authorizer.requestResource.check('delete').allowed()";
     let options = |policy: &str| {
         json!({"failurePolicy": policy, "objectSelector": {"matchLabels": {"do": policy}},
@@ -346,7 +351,8 @@ async fn match_conditions_select_requests() {
 
 #[tokio::test]
 async fn a_webhook_is_reached_through_its_service() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let port = hooks.0.port;
     let service = json!({"name": "hook", "namespace": "default", "path": "/deny", "port": port});
     let service = json!({"clientConfig": {"service": service, "caBundle": hooks.0.bundle}});
@@ -375,7 +381,8 @@ async fn a_webhook_is_reached_through_its_service() {
 /// A webhook for everything that never answers: the cluster still works, and the webhook can be removed.
 #[tokio::test]
 async fn a_broken_webhook_cannot_stop_the_cluster_from_healing() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let rules =
         json!([{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]}]);
     let service = json!({"name": "hook", "namespace": "default"});
@@ -432,7 +439,8 @@ async fn a_broken_webhook_cannot_stop_the_cluster_from_healing() {
 
 #[tokio::test]
 async fn paths_are_cleaned_and_redirects_that_keep_the_review_are_followed() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let cases = [
         ("", 409, "full"),
         ("//x/../deny/", 409, "full"),
@@ -464,7 +472,8 @@ async fn paths_are_cleaned_and_redirects_that_keep_the_review_are_followed() {
 
 #[tokio::test]
 async fn a_mutating_webhook_can_refuse_a_deletion() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     must(&client, 201, "POST", MAPS, &map("a", &json!({}))).await;
     configure(
         &client,
@@ -484,7 +493,8 @@ async fn a_mutating_webhook_can_refuse_a_deletion() {
 
 #[tokio::test]
 async fn a_webhook_refuses_before_a_taken_name_and_before_a_quota() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     must(&client, 201, "POST", MAPS, &map("a", &json!({}))).await;
     configure(
         &client,
@@ -501,10 +511,8 @@ async fn a_webhook_refuses_before_a_taken_name_and_before_a_quota() {
             .starts_with("admission webhook")
     };
     assert!(is_refused_by_webhook("a").await);
-    let (quotas, hard) = (
-        "/api/v1/namespaces/default/resourcequotas",
-        json!({"configmaps": "1"}),
-    );
+    let quotas = "/api/v1/namespaces/default/resourcequotas";
+    let hard = json!({"configmaps": "1"});
     must(
         &client,
         201,
@@ -599,7 +607,8 @@ fn selecting(label: &str) -> Value {
 
 #[tokio::test]
 async fn a_call_is_repeated_ten_times_if_the_answer_asks_for_it() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     configure(
         &client,
         "validating",
@@ -617,7 +626,8 @@ async fn a_call_is_repeated_ten_times_if_the_answer_asks_for_it() {
 
 #[tokio::test]
 async fn a_webhook_gets_the_credentials_of_its_plugin_and_no_other_server_does() {
-    let (hooks, folder) = (Hooks::start().await, tempfile::tempdir().unwrap());
+    let hooks = Hooks::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let user = |name: String, token: &str| json!({"name": name, "user": {"token": token}});
     let users =
         json!({"users": [user("*".into(), "any"), user(format!("127.0.0.1:{}", hooks.0.port), "own")]});
@@ -661,14 +671,13 @@ async fn a_webhook_gets_the_credentials_of_its_plugin_and_no_other_server_does()
 
 #[tokio::test]
 async fn the_audit_log_has_patches_from_the_level_request_on_and_without_tokens() {
-    let (hooks, folder) = (Hooks::start().await, tempfile::tempdir().unwrap());
+    let hooks = Hooks::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], rules: [
         {level: Request, users: [admin], resources: [{resources: [secrets]}]},
         {level: Metadata, users: [admin], resources: [{resources: [configmaps]}]}]}";
-    let (mut config, log) = (
-        ApiServerConfig::new(ServiceAccountSigner::generate()),
-        folder.path().join("audit.log"),
-    );
+    let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
+    let log = folder.path().join("audit.log");
     config.audit = Some(Auditor::open(Some(policy), &log, AuditLimits::default()).unwrap());
     let api = ApiServer::new(
         config,
@@ -723,7 +732,8 @@ async fn the_audit_log_has_patches_from_the_level_request_on_and_without_tokens(
 
 #[tokio::test]
 async fn a_webhook_adds_no_secret_that_the_account_does_not_list() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let account = json!({"metadata": {"name": "default", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}}});
     must(
         &client,
@@ -753,7 +763,8 @@ async fn a_webhook_adds_no_secret_that_the_account_does_not_list() {
 
 #[tokio::test]
 async fn a_webhook_sees_the_zone_in_a_binding() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let zone = json!({"topology.kubernetes.io/zone": "z"});
     must(&client, 201, "POST", "/api/v1/nodes", &map("n", &zone)).await;
     configure(
@@ -777,7 +788,8 @@ async fn a_webhook_sees_the_zone_in_a_binding() {
 
 #[tokio::test]
 async fn a_webhook_sees_the_version_of_its_rule_that_is_no_longer_served() {
-    let (client, hooks) = (client().await, Hooks::start().await);
+    let client = client().await;
+    let hooks = Hooks::start().await;
     let version = |name: &str, is_new: bool| json!({"name": name, "served": is_new, "storage": is_new, "schema": {"openAPIV3Schema": {"type": "object"}}});
     let definition = json!({"metadata": {"name": "jars.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",
         "names": {"plural": "jars", "kind": "Jar"}, "versions": [version("v1", false), version("v2", true)]}});
@@ -808,7 +820,8 @@ async fn a_webhook_sees_the_version_of_its_rule_that_is_no_longer_served() {
 /// The answer had a limit of 1 MiB, although a patch repeats a value of that size in base64.
 #[tokio::test]
 async fn a_webhook_can_replace_the_largest_value() {
-    let (hooks, client) = (Hooks::start().await, client().await);
+    let hooks = Hooks::start().await;
+    let client = client().await;
     let hook = hooks.hook("fill", "fill", &json!({"timeoutSeconds": 30}));
     let configuration = json!({"metadata": {"name": "fill"}, "webhooks": [hook]});
     must(

@@ -30,7 +30,8 @@ fn main() {
 fn measure(name: &str, records: u64, mut log: Box<dyn LogBackend>) {
     log.load().expect("an empty log");
     let batches = (BATCHES / records).max(100);
-    let (began, before) = (Instant::now(), usage());
+    let began = Instant::now();
+    let before = usage();
     for batch in 0..batches {
         let first = batch * records;
         let record = |index| LogRecord {
@@ -48,7 +49,8 @@ fn measure(name: &str, records: u64, mut log: Box<dyn LogBackend>) {
             log.commit(vec![purge]).expect("a writable directory");
         }
     }
-    let (wall, after) = (began.elapsed(), usage());
+    let wall = began.elapsed();
+    let after = usage();
     let each = |total: f64| total / batches as f64;
     println!(
         "{name:<10} {records:>7} {:>12.1} {:>12.1} {:>10.1}",

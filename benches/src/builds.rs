@@ -22,14 +22,12 @@ struct RunResults {
 /// Prints the medians of the rows that both builds have.
 pub async fn compare(options: &BenchArgs, old: &Path) -> anyhow::Result<()> {
     let run = async |kontiki: &Path, turn: BuildTurn| {
-        let (mut table, build) = (
-            ResultTable::silent(),
-            BenchArgs {
-                kontiki: kontiki.to_owned(),
-                turn,
-                ..options.clone()
-            },
-        );
+        let mut table = ResultTable::silent();
+        let build = BenchArgs {
+            kontiki: kontiki.to_owned(),
+            turn,
+            ..options.clone()
+        };
         let ended = cases::run(&build, &mut table).await;
         build.turn.end();
         ended.map(|()| table)
@@ -78,7 +76,8 @@ pub async fn compare(options: &BenchArgs, old: &Path) -> anyhow::Result<()> {
 /// The factor between the medians of a row, and its columns. `None` if a build lacks the row.
 fn compared(old: RunResults, new: RunResults) -> Option<(f64, String)> {
     let factors = || old.values.iter().zip(&new.values).map(|(old, new)| new / old);
-    let (least, most) = (factors().reduce(f64::min)?, factors().reduce(f64::max)?);
+    let least = factors().reduce(f64::min)?;
+    let most = factors().reduce(f64::max)?;
     let writes = match [old.writes, new.writes].map(|runs| (!runs.is_empty()).then(|| median(runs))) {
         [Some(old), Some(new)] if (new - old).abs() >= WRITES_DIFFER => {
             format!("   {new:.1} writes instead of {old:.1}")

@@ -217,7 +217,8 @@ impl ServerUnderTest {
         let Some(path) = &options.kubeconfig else {
             return Self::of(KontikiProcess::server(&options.kontiki, &[])?, options);
         };
-        let (target, pids) = (LoadTarget::new(&kubeconfig::read(path)?)?, options.pids.clone());
+        let target = LoadTarget::new(&kubeconfig::read(path)?)?;
+        let pids = options.pids.clone();
         Ok(Self {
             target,
             pids,
@@ -228,10 +229,8 @@ impl ServerUnderTest {
     }
 
     fn of(process: KontikiProcess, options: &BenchArgs) -> anyhow::Result<Self> {
-        let (target, pids) = (
-            LoadTarget::new(&kubeconfig::read(&process.kubeconfig)?)?,
-            vec![process.pid()],
-        );
+        let target = LoadTarget::new(&kubeconfig::read(&process.kubeconfig)?)?;
+        let pids = vec![process.pid()];
         Ok(Self {
             target,
             pids,

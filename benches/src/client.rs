@@ -256,7 +256,8 @@ impl LoadConnection {
                 .header("impersonate-user", user)
                 .header("impersonate-group", "system:masters");
         }
-        let (address, body) = (&self.target.address, Full::new(call.body.clone()));
+        let address = &self.target.address;
+        let body = Full::new(call.body.clone());
         match &mut self.sender {
             RequestSender::Http1(sender) => {
                 let request = request.uri(&call.path).header(header::HOST, address).body(body)?;

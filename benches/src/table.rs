@@ -92,7 +92,8 @@ impl ResultTable {
 
     /// Adds the resident memory of processes, and its allocated and mapped parts.
     pub fn memory(&mut self, case: &str, pids: &[u32]) -> anyhow::Result<()> {
-        let (resident, mapped) = (::tests::meter::rss_mb(pids)?, ::tests::meter::mapped_mb(pids)?);
+        let resident = ::tests::meter::rss_mb(pids)?;
+        let mapped = ::tests::meter::mapped_mb(pids)?;
         for (part, value) in [
             ("", resident),
             ("_allocated", resident - mapped),

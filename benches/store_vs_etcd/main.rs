@@ -35,7 +35,8 @@ fn main() -> Result<()> {
     if let Ok(history) = std::env::var(HISTORY) {
         return member::run(&std::env::args().skip(1).collect::<Vec<_>>(), history == "on");
     }
-    let (own, etcd) = (std::env::current_exe()?, Path::new("etcd-member"));
+    let own = std::env::current_exe()?;
+    let etcd = Path::new("etcd-member");
     let sides = [
         ("etcd", etcd, ""),
         ("kontiki", &own, "on"),
@@ -57,7 +58,8 @@ fn main() -> Result<()> {
             rounds[ROUNDS / 2]
         });
         for ((name, ..), (rate, cpu)) in sides.iter().zip(medians) {
-            let (faster, dearer) = (rate / medians[0].0, cpu / medians[0].1);
+            let faster = rate / medians[0].0;
+            let dearer = cpu / medians[0].1;
             println!("{clients:>7}  {name:<20} {rate:>9.0} {faster:>7.2} {cpu:>13.1} {dearer:>7.2}");
         }
     }
@@ -114,7 +116,8 @@ impl BenchCluster {
     /// Writes per second, and microseconds of CPU time per write, after a warm-up.
     fn measure(mut self, clients: usize) -> Result<(f64, f64)> {
         self.write(clients, WARM_UP)?;
-        let (began, before) = (Instant::now(), self.cpu_seconds()?);
+        let began = Instant::now();
+        let before = self.cpu_seconds()?;
         let count = self.write(clients, PERIOD)?;
         Ok((
             count / began.elapsed().as_secs_f64(),

@@ -65,10 +65,8 @@ pub fn run(arguments: &[String], has_history: bool) -> Result<()> {
         let [clients, milliseconds, bytes] = numbers[..] else {
             bail!("expected CLIENTS MILLISECONDS BYTES")
         };
-        let (clients, end) = (
-            store.term().map_or(0, |_| clients),
-            Instant::now() + Duration::from_millis(milliseconds as u64),
-        );
+        let clients = store.term().map_or(0, |_| clients);
+        let end = Instant::now() + Duration::from_millis(milliseconds as u64);
         let tasks: Vec<_> = (0..clients)
             .map(|client| runtime.spawn(write(store.clone(), client, bytes, end)))
             .collect();
@@ -135,7 +133,8 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
 }
 
 async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Result<u64> {
-    let (mut count, object) = (0, object(client, bytes));
+    let mut count = 0;
+    let object = object(client, bytes);
     while Instant::now() < end {
         let time_us = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_micros())?;
         let origin = WriteOrigin {

@@ -272,7 +272,8 @@ impl SimStore {
                 let step = |items: &[(SimKey, SimVersion)], revision| {
                     items.iter().position(|(_, version)| version.revision == revision)
                 };
-                let (last, before) = (step(&items, at), step(&items, at.saturating_sub(1)));
+                let last = step(&items, at);
+                let before = step(&items, at.saturating_sub(1));
                 match (last, before) {
                     (Some(last), Some(before)) if items[last].1.id.call == items[before].1.id.call => {
                         items.remove(last);

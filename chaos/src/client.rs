@@ -74,7 +74,8 @@ impl SimClient {
             let calm = self.world.calm.clone();
             let working = async {
                 let (at, api) = self.world.cluster.api(self.at).await;
-                let (call, term) = (self.world.next_call(), self.world.cluster.term());
+                let call = self.world.next_call();
+                let term = self.world.cluster.term();
                 let (call, action) = workload::action(&mut self.draw, &self.knowledge, call, term);
                 (at, api, call, action)
             };
@@ -125,7 +126,8 @@ impl SimClient {
         deadline: Duration,
     ) -> SimResponse {
         let recorder = &self.world.recorder;
-        let (client, computer) = (self.number, self.at);
+        let client = self.number;
+        let computer = self.at;
         recorder.record(TraceEvent::Called {
             call,
             client,

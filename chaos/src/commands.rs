@@ -187,7 +187,8 @@ impl FolderArgs {
     }
 
     fn shrink(&self, plan: ChaosPlan, tries: u8) -> Result<()> {
-        let (attempt, smallest) = (self.out.join("attempt"), self.out.join("smallest"));
+        let attempt = self.out.join("attempt");
+        let smallest = self.out.join("smallest");
         let mut promise = None;
         let mut fails = |plan: &ChaosPlan| {
             for _ in 0..tries {
@@ -195,7 +196,8 @@ impl FolderArgs {
                     Err(error) if error.is::<suite::run::NotExercised>() => Vec::new(),
                     run => check::broken(&run?.0),
                 };
-                let (faults, workloads) = (plan.steps.len(), plan.workloads.len());
+                let faults = plan.steps.len();
+                let workloads = plan.workloads.len();
                 println!(
                     "{faults} faults, {workloads} workloads, {} s: broken {broken:?}",
                     plan.time_ms / 1_000
@@ -225,7 +227,9 @@ impl FolderArgs {
 }
 
 fn simulate(seeds: &SeedArgs, bug: Option<ClusterBug>) -> bool {
-    let (mut passed, mut failed, mut checked) = (0, 0, BTreeMap::<&str, u64>::new());
+    let mut passed = 0;
+    let mut failed = 0;
+    let mut checked = BTreeMap::<&str, u64>::new();
     let take = |run: crate::control_plane::ControlPlaneRun| {
         run.verdicts
             .iter()

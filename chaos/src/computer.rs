@@ -227,7 +227,9 @@ impl SimComputer {
             peering,
             limits: self.plan.limits,
         };
-        let (disk, snapshot, power) = (setup.disk.clone(), setup.snapshot.clone(), power.clone());
+        let disk = setup.disk.clone();
+        let snapshot = setup.snapshot.clone();
+        let power = power.clone();
         Store::open_on(
             move || Ok(RaftStorage::new(disk.open(&power)?, &snapshot)),
             options,
@@ -238,7 +240,8 @@ impl SimComputer {
 
     /// Serves until the power is cut or a restart is requested.
     async fn serve(&self, start: u64, setup: &MemberSetup, store: Store, power: CancellationToken) {
-        let (computer, member) = (self.number, setup.member);
+        let computer = self.number;
+        let member = setup.member;
         self.record(TraceEvent::Booted {
             computer,
             member,

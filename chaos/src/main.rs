@@ -54,7 +54,8 @@ fn main() -> ExitCode {
 #[expect(clippy::print_stdout, reason = "the report is the output of this program")]
 fn simulate(SeedArgs { seeds, trace, jobs }: SeedArgs, bug: Option<StoreBug>) -> ExitCode {
     let began = Instant::now();
-    let (mut passed, mut failed) = (0_u64, 0_u64);
+    let mut passed = 0_u64;
+    let mut failed = 0_u64;
     let mut tally = SimTally::default();
     sim::run_all(seeds, bug, jobs, |run| {
         tally.merge(&run.tally);

@@ -41,7 +41,8 @@ pub async fn storm(cluster: &SimCluster, plan: &SimPlan, recorder: &TraceRecorde
 pub fn record_states(cluster: &SimCluster, recorder: &TraceRecorder) {
     for computer in cluster.computers() {
         if let Some(api) = computer.running() {
-            let (computer, (revision, oldest, hash)) = (computer.number(), api.state());
+            let computer = computer.number();
+            let (revision, oldest, hash) = api.state();
             recorder.record(TraceEvent::State {
                 computer,
                 revision,
@@ -125,7 +126,8 @@ fn inject(cluster: &SimCluster, computer: &SimComputer, fault: SimFault, plan: &
             let Some(member) = cluster.retire(computer.number()) else {
                 return false;
             };
-            let (cluster, number) = (cluster.clone(), computer.number());
+            let cluster = cluster.clone();
+            let number = computer.number();
             later(for_ms, move || cluster.enlist(member, number));
         }
         SimFault::Partition { .. }

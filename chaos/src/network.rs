@@ -121,7 +121,9 @@ impl SimNetwork {
         recorder: &TraceRecorder,
         bug: Option<StoreBug>,
     ) -> Self {
-        let (draw, nodes, conditions) = (seed.named("network", 0), BTreeMap::new(), BTreeMap::new());
+        let draw = seed.named("network", 0);
+        let nodes = BTreeMap::new();
+        let conditions = BTreeMap::new();
         let wires = SimNetworkState {
             draw,
             network_ms,
@@ -239,7 +241,9 @@ impl SimNetworkState {
 
     fn delivery(&mut self, from: usize, to: u64, is_snapshot: bool) -> Delivery {
         let to = self.nodes.get(&to).map_or(from, |node| node.computer);
-        let (mut slow_ms, mut lossy, mut doubling) = (0, 0, 0);
+        let mut slow_ms = 0;
+        let mut lossy = 0;
+        let mut doubling = 0;
         for condition in self.conditions() {
             match condition {
                 NetworkFault::Slow { computer, delay_ms } if computer == from || computer == to => {
@@ -270,7 +274,9 @@ impl SimNetworkState {
             };
             Duration::from_millis(self.draw.within(0..=self.network_ms) + late_ms + slow_ms)
         };
-        let (there, back, again) = (way(), way(), way());
+        let there = way();
+        let back = way();
+        let again = way();
         Delivery {
             there,
             back,
@@ -341,7 +347,9 @@ impl SimTransport {
         self.note_transfer(to, &request);
         let is_refused = Arc::new(AtomicBool::new(false));
         if let Some(after) = delivery.again_after {
-            let (port, request, is_refused) = (self.clone(), request.clone(), is_refused.clone());
+            let port = self.clone();
+            let request = request.clone();
+            let is_refused = is_refused.clone();
             tokio::spawn(async move {
                 sleep(delivery.there + after).await;
                 // A message cannot arrive after its sender got an error that says that it did not arrive.
@@ -404,7 +412,8 @@ impl SimTransport {
             self.count(kind, CUT_OFF);
             return None;
         }
-        let (from_witness, is_snapshot) = (self.is_witness(), matches!(request, PeerRequest::Snapshot(..)));
+        let from_witness = self.is_witness();
+        let is_snapshot = matches!(request, PeerRequest::Snapshot(..));
         let request = forgery::request(self.network.bug, request);
         let request = forgery::vote(self.network.bug, request, from_witness, node.store.is_witness());
         let answer = tokio::select! {

@@ -175,7 +175,8 @@ pub struct SimPlan {
 impl SimPlan {
     /// Derives the plan of a run. With a deliberate bug, it has a witness only if the bug needs one.
     pub fn for_run(seed: &RandomStream, bug: Option<StoreBug>) -> Self {
-        let (plan, mut draw) = (Self::of(seed), seed.named("witness", 0));
+        let plan = Self::of(seed);
+        let mut draw = seed.named("witness", 0);
         match bug {
             Some(bug) if bug.needs_witness() => Self {
                 members: MEMBERS,
@@ -315,7 +316,8 @@ fn shape(draw: &mut RandomStream, members: usize) -> PartitionShape {
         4 => PartitionShape::Mute(of),
         5 => PartitionShape::Bridge(of),
         6 => {
-            let (from, step) = (one(draw, members), index(draw.within(1..=members as u64 - 1)));
+            let from = one(draw, members);
+            let step = index(draw.within(1..=members as u64 - 1));
             PartitionShape::OneWay {
                 from,
                 to: (from + step) % members,

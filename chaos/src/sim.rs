@@ -114,7 +114,8 @@ pub struct SeedArgs {
 /// The text has another form, or the range is empty.
 pub fn range(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
     let (first, last) = text.split_once("..").context("seeds are given as FIRST..LAST")?;
-    let (first, last) = (first.parse()?, last.trim_start_matches('=').parse()?);
+    let first = first.parse()?;
+    let last = last.trim_start_matches('=').parse()?;
     anyhow::ensure!(first <= last, "the first seed is above the last");
     Ok(first..=last)
 }
@@ -144,7 +145,9 @@ pub fn each_seed<R: Send>(
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.get() {
-            let (sender, next, last) = (sender.clone(), &next, *seeds.end());
+            let sender = sender.clone();
+            let next = &next;
+            let last = *seeds.end();
             scope.spawn(move || {
                 let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
                 for seed in seeds.take_while(|seed| *seed <= last) {
@@ -352,7 +355,8 @@ mod tests {
     fn a_dismantled_network_leaves_no_store() {
         for seed in 1..=4 {
             let (network, panics) = simulate(seed, async {
-                let (stream, recorder) = (RandomStream::new(seed), TraceRecorder::begin());
+                let stream = RandomStream::new(seed);
+                let recorder = TraceRecorder::begin();
                 let cluster = SimCluster::new(&recorder, &Arc::new(SimPlan::of(&stream)), &stream, None);
                 cluster.start();
                 tokio::time::sleep(Duration::from_secs(5)).await;

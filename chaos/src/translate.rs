@@ -123,8 +123,9 @@ pub fn version(entry: &Entry) -> SimVersion {
     let bytes = object.bytes.read();
     let text = std::str::from_utf8(&bytes).expect("the simulator writes text");
     let mut parts = text.split(' ');
-    let mut id = || parse(parts.next().expect("an id"));
-    let (id, uid) = (id(), id());
+    let mut next_id = || parse(parts.next().expect("an id"));
+    let id = next_id();
+    let uid = next_id();
     assert_eq!(
         uid.to_string(),
         *object.uid,

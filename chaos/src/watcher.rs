@@ -45,7 +45,8 @@ impl SimWatcher {
         style: WatchStyle,
     ) -> (Self, watch::Receiver<u64>) {
         let (reached, follow) = watch::channel(0);
-        let (world, draw) = (world.clone(), world.seed.named("watcher", number));
+        let draw = world.seed.named("watcher", number);
+        let world = world.clone();
         let lister = SimClient::new(&world, 100 + number);
         (
             Self {
@@ -71,7 +72,8 @@ impl SimWatcher {
             match api.watch(&self.scope, after) {
                 Ok(watch) => {
                     let number = self.world.next_watch();
-                    let (watcher, scope) = (self.number, self.scope);
+                    let watcher = self.number;
+                    let scope = self.scope;
                     self.record(TraceEvent::WatchOpened {
                         watch: number,
                         watcher,

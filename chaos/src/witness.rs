@@ -29,7 +29,8 @@ const PROBE: u64 = 98;
 
 /// Loses a server until the other one leads and has acknowledged a write.
 pub async fn lose_server(world: &SimWorld, loss: ServerLoss) {
-    let (cluster, network) = (&world.cluster, world.cluster.network());
+    let cluster = &world.cluster;
+    let network = world.cluster.network();
     network.set_rough(false);
     let Ok((lost, partition)) = timeout(READY_MAX, prepare(world, loss)).await else {
         return world.recorder.record(TraceEvent::Overdue(
@@ -96,16 +97,12 @@ async fn prepare(world: &SimWorld, loss: ServerLoss) -> (usize, Option<u64>) {
 
 /// Writes through a server until a write is acknowledged. Returns the store and the revision.
 async fn write_at(world: &SimWorld, server: usize) -> (SimStore, u64) {
-    let (mut client, mut draw) = (
-        SimClient::new(world, PROBE),
-        world.seed.named("probe", server as u64),
-    );
+    let mut client = SimClient::new(world, PROBE);
+    let mut draw = world.seed.named("probe", server as u64);
     client.go(server);
     loop {
-        let (api, call) = (
-            world.cluster.computers()[server].booted().await,
-            world.next_call(),
-        );
+        let api = world.cluster.computers()[server].booted().await;
+        let call = world.next_call();
         let write = SimRequest::Write(workload::plain_write(&mut draw, call));
         if let SimResponse::Applied { last, .. } = client.call_on(&api, call, &write, ATTEMPT_MAX).await {
             return (api, last);
@@ -127,7 +124,8 @@ pub fn count(trace: &[TimedEvent], plan: &SimPlan, tally: &mut SimTally) {
     let Some(witness) = plan.witness() else { return };
     let mut add = |row| tally.add(WITNESSES, row, TIMES, 1);
     add("runs");
-    let (mut newest, mut heir) = (None, None);
+    let mut newest = None;
+    let mut heir = None;
     for timed in trace {
         match timed.event {
             TraceEvent::Transfers { from, to } if from == witness => heir = Some(to),

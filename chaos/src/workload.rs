@@ -73,7 +73,8 @@ pub fn action(
 
 /// A write without preconditions.
 pub fn plain_write(draw: &mut RandomStream, call: u32) -> SimTransaction {
-    let (key, id) = (object_key(draw), WriteId { call, step: 0 });
+    let key = object_key(draw);
+    let id = WriteId { call, step: 0 };
     SimTransaction {
         guards: Vec::new(),
         steps: vec![put(draw, key, id)],

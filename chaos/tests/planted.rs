@@ -17,7 +17,8 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
         .filter(|bug| bug.breaks().0.needs_hosts())
     {
         let (workload, promise) = bug.breaks();
-        let (workloads, bug) = (vec![workload], Some(*bug));
+        let workloads = vec![workload];
+        let bug = Some(*bug);
         let mut plan = ChaosPlan {
             seed: 1,
             servers: 3,

@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn rules_are_ordered_by_selector_and_then_by_role() {
-        let (x, y) = (json!({ "x": "1" }), json!({ "y": "1" }));
+        let x = json!({ "x": "1" });
+        let y = json!({ "y": "1" });
         let selectors = || Some(json!([{ "matchLabels": y }, { "matchLabels": x }]));
         let parts = [
             role("a", &x, &["get", "list"], None),

@@ -43,7 +43,8 @@ impl LeaderElector {
 
     /// Returns when this process holds the Lease.
     pub async fn win(&mut self) {
-        let (name, mut logged) = (self.name, String::new());
+        let name = self.name;
+        let mut logged = String::new();
         loop {
             let why = match timeout(RENEW_MAX, self.attempt()).await {
                 Ok(Ok(None)) => return tracing::info!(lease = name, identity = self.identity, "elected"),

@@ -107,7 +107,8 @@ impl Reconcile for EphemeralVolumeController {
 impl EphemeralVolumeController {
     /// Creates the claim of a volume unless it exists.
     async fn provide(&self, pod: &ObjectMetadata, volume: &str) -> Result<(), String> {
-        let (namespace, name) = (pod.namespace.as_str(), name(pod, volume));
+        let namespace = pod.namespace.as_str();
+        let name = name(pod, volume);
         if let Some(claim) = self.claims.get(&ObjectKey::new(namespace, name.as_str())) {
             return check_owner(pod, &claim.metadata);
         }

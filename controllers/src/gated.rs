@@ -21,10 +21,8 @@ impl GatedResources {
         cache: &Cache<T>,
         resource: &ResourceType,
     ) {
-        let (served, name) = (
-            Arc::new(Notify::new()),
-            format!("{}.{}", resource.version, resource.group),
-        );
+        let served = Arc::new(Notify::new());
+        let name = format!("{}.{}", resource.version, resource.group);
         let seen = Arc::clone(&served);
         self.0.on_change(move |change| {
             if change.latest().metadata.name == name {

@@ -351,11 +351,9 @@ fn start(
 
 /// The renewals of the Lease show that the server works.
 fn start_uptime(starter: &mut ControllerContext<'_>, options: &ControllerOptions) {
-    let (client, cancel, uptime) = (
-        starter.reader.clone(),
-        starter.cancel.clone(),
-        starter.uptime.clone(),
-    );
+    let client = starter.reader.clone();
+    let cancel = starter.cancel.clone();
+    let uptime = starter.uptime.clone();
     if options.is_elected {
         starter.spawn(Box::pin(async move {
             cancel.run_until_cancelled(uptime.follow_process()).await;

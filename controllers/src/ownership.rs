@@ -89,7 +89,10 @@ pub(crate) async fn claim_members(
     // An ended pod matters only where it occupies a name or a node, and to a Job, which counts it.
     let adopts_ended = ["StatefulSet", "DaemonSet", "Job"].contains(&&*owner.kind);
     let finalizer = (owner.kind == "Job").then_some(JOB_TRACKING);
-    let (mut owned, mut may_adopt, mut unadopted, mut unreleased) = (Vec::new(), false, None, None);
+    let mut owned = Vec::new();
+    let mut may_adopt = false;
+    let mut unadopted = None;
+    let mut unreleased = None;
     for pod in candidates {
         match claim(controller, selector, &pod.metadata) {
             OwnershipDecision::Foreign => {}
@@ -413,7 +416,8 @@ mod tests {
             let object: ObjectMetadata = json_tree::from_value(object).unwrap();
             assert_eq!(claim(&controller, &selector, &object), expect);
         };
-        let (web, other) = (json!({ "app": "web" }), json!({ "app": "db" }));
+        let web = json!({ "app": "web" });
+        let other = json!({ "app": "db" });
         check(false, web.clone(), "me", false, OwnershipDecision::Owned);
         check(false, web.clone(), "me", true, OwnershipDecision::Owned);
         check(false, other.clone(), "me", false, OwnershipDecision::Release);

@@ -28,18 +28,22 @@ pub(crate) async fn slow_start(
     mut requests: Vec<BoxFuture<'_, Result<(), kube::Error>>>,
     failures_max: usize,
 ) -> Result<(), kube::Error> {
-    let (mut failures, mut batch) = (Vec::new(), 1);
+    let mut failures = Vec::new();
+    let mut batch = 1;
     while !requests.is_empty() && failures.len() < failures_max {
         let later = requests.split_off(batch.min(requests.len()));
         failures.extend(join_all(requests).await.into_iter().filter_map(Result::err));
-        (requests, batch) = (later, batch * 2);
+        requests = later;
+        batch = batch * 2;
     }
     failures.into_iter().next().map_or(Ok(()), Err)
 }
 
 /// Takes the first pods that fit into one step, at least one. Their creation causes the next step.
 pub(crate) fn burst<P: Borrow<Value>>(pods: impl Iterator<Item = P>) -> Vec<P> {
-    let (mut taken, mut bytes, mut text) = (Vec::new(), 0, Vec::new());
+    let mut taken = Vec::new();
+    let mut bytes = 0;
+    let mut text = Vec::new();
     for pod in pods {
         text.clear();
         pod.borrow().write(&mut text);

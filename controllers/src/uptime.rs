@@ -51,7 +51,8 @@ impl ClusterUptime {
 
     /// The end of the last outage. During an outage, it is the present.
     pub(crate) fn began(&self) -> Instant {
-        let (period, now) = (self.lock(), Instant::now());
+        let period = self.lock();
+        let now = Instant::now();
         if now - period.confirmed > GAP_MAX {
             now
         } else {

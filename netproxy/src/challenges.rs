@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn a_challenge_is_answered_for_its_host_while_it_is_open() {
-        let (secrets, challenges) = (Cache::<UntypedObject>::new(), Arc::new(AcmeChallenges::default()));
+        let secrets = Cache::<UntypedObject>::new();
+        let challenges = Arc::new(AcmeChallenges::default());
         let following = challenges.clone();
         secrets.on_change(move |change| following.on_change(change));
         let open = AcmeChallenge {

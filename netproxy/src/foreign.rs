@@ -244,10 +244,8 @@ mod tests {
     /// Plays steps, and compares the foreign addresses after the last one. `start a=1` reports the sandbox of the pod a at
     /// 192.168.0.1. `list a=1 b= c` lists that, a pod without an address and one that has ended. `wait` takes a minute.
     fn check(steps: &str, expected: &str) {
-        let (pods, mut now) = (
-            ForeignPods::outside(&["10.244.0.0/16".to_owned()]),
-            Instant::now(),
-        );
+        let pods = ForeignPods::outside(&["10.244.0.0/16".to_owned()]);
+        let mut now = Instant::now();
         let pod = |word: &str| match word.split_once('=') {
             Some((uid, last)) => (
                 uid.to_owned(),

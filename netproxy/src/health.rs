@@ -55,7 +55,9 @@ impl HealthServers {
     /// Opens the ports of the proxy itself.
     pub fn serve(mode: ProxyMode, node_ports: OpenRanges, metrics: ProxyMetrics) -> Self {
         let is_leaving = Arc::new(AtomicBool::new(false));
-        let (leaving, synced, counted) = (is_leaving.clone(), metrics.clone(), metrics.clone());
+        let leaving = is_leaving.clone();
+        let synced = metrics.clone();
+        let counted = metrics.clone();
         let health = move |path: &str| proxy_health(&synced, leaving.load(Relaxed), path);
         let own = move |path: &str| match path {
             "/metrics" => {
@@ -96,10 +98,12 @@ impl HealthServers {
             return checked.backends.store(count, Relaxed);
         }
         let backends = Arc::new(AtomicUsize::new(count));
-        let (current, metrics) = (backends.clone(), self.metrics.clone());
+        let current = backends.clone();
+        let metrics = self.metrics.clone();
         let service = json!({"namespace": id.namespace, "name": id.name});
         let page = move |_: &str| {
-            let (count, (is_healthy, _)) = (current.load(Relaxed), metrics.last_sync());
+            let count = current.load(Relaxed);
+            let (is_healthy, _) = metrics.last_sync();
             let body =
                 json!({"service": service, "localEndpoints": count, "serviceProxyHealthy": is_healthy});
             let mut response = verdict(is_healthy && count > 0, &body);
@@ -172,7 +176,8 @@ async fn accept(port: u16, public: Option<OpenRanges>, pages: PageLookup) {
     let ranges = public.unwrap_or_default();
     let connections = ConnectionTracker::public("health checks", CONNECTIONS_MAX);
     loop {
-        let ((stream, from), pages) = (listen::accept_within(&listener, &ranges).await, pages.clone());
+        let (stream, from) = listen::accept_within(&listener, &ranges).await;
+        let pages = pages.clone();
         let Some(connection) = connections.admit(from.ip()) else {
             continue;
         };

@@ -57,7 +57,8 @@ pub fn keep(
     verdict: NetworkReadiness,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (mut members, mut logged) = (None::<ClusterHostWatch>, Vec::new());
+        let mut members = None::<ClusterHostWatch>;
+        let mut logged = Vec::new();
         loop {
             let mut faults = Vec::from_iter(managers::keep_away(host.requirements.connects_pods).await.err());
             let hosts = members.as_ref().and_then(ClusterHostWatch::addresses);
@@ -168,7 +169,8 @@ impl HostNetwork {
     }
 
     async fn open_firewalls(&mut self, allowed: &AllowedSources) -> Vec<HostFault> {
-        let (mut results, mut in_iptables) = (Vec::new(), None);
+        let mut results = Vec::new();
+        let mut in_iptables = None;
         for firewall in &mut self.firewalls {
             results.push(firewall.open(allowed).await.map(|found| match found {
                 FilterPolicy::Firewalld(rules) => in_iptables.replace(rules).is_some(),

@@ -411,7 +411,8 @@ mod tests {
 
     #[test]
     fn a_service_that_breaks_the_state_is_left_out_of_the_third_attempt() {
-        let (quarantine, mut bad) = (Quarantine::default(), service());
+        let quarantine = Quarantine::default();
+        let mut bad = service();
         bad.metadata.uid = Some("bad".into());
         let attempt = || {
             let mut inputs = inputs(quarantine.clone());

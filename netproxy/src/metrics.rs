@@ -16,8 +16,10 @@ const CHANGE_SECONDS: [f64; 80] = change_seconds();
 
 const fn change_seconds() -> [f64; 80] {
     let mut bounds = [0.0; 80];
-    (bounds[0], bounds[1]) = (0.25, 0.5);
-    let (mut at, mut next) = (2, 1.0);
+    bounds[0] = 0.25;
+    bounds[1] = 0.5;
+    let mut at = 2;
+    let mut next = 1.0;
     while at < bounds.len() {
         bounds[at] = next;
         next += if next < 60.0 {

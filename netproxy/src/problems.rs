@@ -149,7 +149,8 @@ mod tests {
             (&[0, 20], 21, None),
             (&[0, 20, 30], 31, Some("30")),
         ] {
-            let (mut record, began) = (ProblemLog(BTreeMap::new()), Instant::now());
+            let mut record = ProblemLog(BTreeMap::new());
+            let began = Instant::now();
             for second in failures {
                 record.note(
                     NetworkProblem::PolicyRules,

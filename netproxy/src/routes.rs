@@ -170,7 +170,8 @@ impl PodRoutes {
     }
 
     async fn follow(mut self, mut nodes: TypedWatcher<Node>, mut servers: TypedWatcher<Endpoints>) {
-        let (mut pause, mut retry) = (RETRY, Instant::now());
+        let mut pause = RETRY;
+        let mut retry = Instant::now();
         let mut check = tokio::time::interval(CHECK);
         let mut table = TableMonitor::of(
             MASQUERADE_TABLE,
@@ -318,7 +319,8 @@ impl PodRoutes {
             Some(reach) => self.nodes.insert(name.clone(), reach),
             None => self.nodes.remove(&name),
         };
-        let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
+        let before = before.unwrap_or_default();
+        let after = after.unwrap_or_default();
         let conflicts = |(other, reach): (&String, &NodeRouting)| {
             *other != name && reach.claim.conflicts_with(&after.claim)
         };
@@ -499,7 +501,10 @@ impl PodRoutes {
     /// Writes the networks and the key of this host into its Node object, unless it says them already.
     async fn publish(&self) -> io::Result<()> {
         let published = self.nodes.values().find_map(|reach| reach.own.as_ref());
-        let (Some(own), Some(published)) = (&self.own, published) else {
+        let Some(own) = &self.own else {
+            return Ok(());
+        };
+        let Some(published) = published else {
             return Ok(());
         };
         let networks: Vec<String> = self.underlay.networks().iter().map(ToString::to_string).collect();
@@ -609,7 +614,8 @@ impl PodRoutes {
 fn yielded(table: &mut KernelRouteTable, wanted: BTreeSet<PodRoute>) -> io::Result<BTreeSet<PodRoute>> {
     let permitted = table.permitted(wanted.clone())?;
     if let Some(PodRoute { to, prefix, .. }) = wanted.difference(&permitted).next() {
-        let (count, first) = (wanted.len() - permitted.len(), format!("{to}/{prefix}"));
+        let count = wanted.len() - permitted.len();
+        let first = format!("{to}/{prefix}");
         tracing::warn!(count, %first, "another program has routes to the pods of nodes; keeping them instead of setting others");
     }
     Ok(permitted)

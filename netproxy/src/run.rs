@@ -104,7 +104,8 @@ pub fn run(
                 .counted_in(options.metrics.dns()),
         );
         let resolving = resolve(&options, resolver.clone(), stop.clone())?;
-        let (client, mut first) = (controller_runtime::Client::new(client), Some(plane));
+        let client = controller_runtime::Client::new(client);
+        let mut first = Some(plane);
         // The rules stay in the kernel and the resolver answers while the proxy waits for its next attempt.
         let quarantine = Quarantine::default();
         let proxying = panics::retrying(COMPONENT, || {
@@ -162,8 +163,11 @@ async fn proxy(
         .map(|pods| pods.follow(client.clone(), &options.node));
     let changes = InputChanges::watch(&client, &options.node);
     let reports = ServiceReporter::new(client.clone(), &options.node);
-    let (mode, exposures) = (plane.mode(), ServiceExposures::default());
-    let (node, address, exposed) = (options.node.clone(), options.addresses[0], exposures.clone());
+    let mode = plane.mode();
+    let exposures = ServiceExposures::default();
+    let node = options.node.clone();
+    let address = options.addresses[0];
+    let exposed = exposures.clone();
     let announce = move || balancer::announce(client.clone(), node.clone(), address, mode, exposed.clone());
     // A task of its own, so that a large change of the rules does not delay its heartbeats.
     let _announcing = AbortOnDropHandle::new(tokio::spawn(panics::retrying("load-balancer", announce)));
@@ -209,9 +213,11 @@ fn resolve(
     if options.dns_address.is_none() {
         return Ok(Box::pin(std::future::pending()));
     }
-    let (address, mut first) = (options.dns_listen, Some(DnsSockets::bind(options.dns_listen)?));
+    let address = options.dns_listen;
+    let mut first = Some(DnsSockets::bind(options.dns_listen)?);
     Ok(Box::pin(panics::retrying("dns", move || {
-        let (resolver, stop) = (resolver.clone(), stop.clone());
+        let resolver = resolver.clone();
+        let stop = stop.clone();
         let mut sockets = first.take();
         async move {
             // Queries of the last attempt keep its socket until they are answered.

@@ -52,7 +52,8 @@ impl CacheGroup {
         source: WatchSource,
         matters: impl Fn(&CacheChange<'_, T>) -> bool + Send + Sync + 'static,
     ) -> Cache<T> {
-        let (cache, changed) = (Cache::new(), self.changed.clone());
+        let cache = Cache::new();
+        let changed = self.changed.clone();
         cache.on_change(move |change| {
             if matters(change) {
                 changed.notify_one();

@@ -221,7 +221,8 @@ impl ImagePuller {
             self.record(wanted, EventType::Warning, "InspectFailed", &message);
             return absent("InvalidImageName", message, None, None);
         };
-        let (credentials, provided) = (OnceCell::new(), OnceCell::new());
+        let credentials = OnceCell::new();
+        let provided = OnceCell::new();
         let mut request = EnsureImageRequest {
             images: self,
             wanted,
@@ -405,7 +406,8 @@ impl EnsureImageRequest<'_> {
 
     /// Pulls the image and records who may use it.
     async fn pull_now(&self) -> Result<Image, String> {
-        let (runtime, ledger) = (self.images.runtime.as_ref(), &self.images.ledger);
+        let runtime = self.images.runtime.as_ref();
+        let ledger = &self.images.ledger;
         if let (ImageOrigin::Pushed(offer), Some(peers)) = (&self.origin, &self.images.peers) {
             return Box::pin(self.pull_pushed(peers, offer)).await;
         }
@@ -496,11 +498,13 @@ impl EnsureImageRequest<'_> {
 
     /// Pulls from the alias of a mirror, and gives the image the name that the pod uses.
     async fn pull_alias(&self, alias: &str, auth: Option<AuthConfig>) -> Result<String, RuntimeError> {
-        let (runtime, names) = (self.images.runtime.as_ref(), self.images.names.clone());
+        let runtime = self.images.runtime.as_ref();
+        let names = self.images.names.clone();
         // The end of another pull would remove the alias.
         let _guard = self.images.aliases.lock(&reference::repository(alias)).await;
         let id = runtime.pull(alias.to_owned(), auth).await?;
-        let (from, to) = (alias.to_owned(), self.full.clone());
+        let from = alias.to_owned();
+        let to = self.full.clone();
         // The task ends even if the pod is deleted meanwhile.
         let renamed = tokio::spawn(async move { names.rename(&from, &to).await }).await;
         renamed.map_err(|error| tonic::Status::aborted(error.to_string()))??;
@@ -512,7 +516,8 @@ impl EnsureImageRequest<'_> {
 
     async fn provided(&self) -> &[PullAuth] {
         let ask = || async {
-            let (images, repository) = (self.images, reference::repository(&self.full));
+            let images = self.images;
+            let repository = reference::repository(&self.full);
             let providers = &images.sources.providers;
             let (logins, failed) = providers
                 .logins(&repository, self.wanted.pod, &images.objects)
@@ -533,7 +538,8 @@ impl EnsureImageRequest<'_> {
 
     async fn read_credentials(&self) -> Vec<PullCredential> {
         let pod = self.wanted.pod;
-        let (mut keyring, mut unusable) = (PullKeyring::default(), Vec::new());
+        let mut keyring = PullKeyring::default();
+        let mut unusable = Vec::new();
         for reference in spec::spec(pod).image_pull_secrets.iter().flatten() {
             let name = &reference.name;
             match self

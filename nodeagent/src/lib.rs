@@ -164,7 +164,8 @@ pub async fn run_with(
             Some(server.renewing(options.renewed_tls.clone(), options.metrics.clone()))
         }
     };
-    let (stop, host_stopping) = (shutdown.child_token(), options.host_stopping.clone());
+    let stop = shutdown.child_token();
+    let host_stopping = options.host_stopping.clone();
     // After a panic, the workers of this agent must end before those of the next one begin.
     let _ending = stop.clone().drop_guard();
     let shared = tokio::select! {
@@ -229,10 +230,8 @@ async fn work(
     };
     // Static pods start while no API server answers.
     let (checking, added) = tokio::sync::watch::channel(statics::Pods::new());
-    let (files, views) = (
-        statics::Files::follow(shared, added, stop),
-        statics::mirror::SharedMirrorView::default(),
-    );
+    let files = statics::Files::follow(shared, added, stop);
+    let views = statics::mirror::SharedMirrorView::default();
     let of_the_pods = async {
         shared.images.prepare().await;
         pause::ensure(shared.runtime.as_ref()).await;
@@ -346,7 +345,8 @@ async fn runtime_name(runtime: &dyn ContainerRuntime) -> String {
     loop {
         match runtime.version().await {
             Ok(version) => {
-                let (name, version) = (version.runtime_name, version.runtime_version);
+                let name = version.runtime_name;
+                let version = version.runtime_version;
                 tracing::info!(name, version, "the container runtime answers");
                 return name;
             }

@@ -88,7 +88,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_attempt_that_a_lock_interrupts_is_repeated_after_it() {
-        let (locks, attempts) = (KeyedLocks::default(), AtomicU32::new(0));
+        let locks = KeyedLocks::default();
+        let attempts = AtomicU32::new(0);
         let attempt = || async {
             let number = attempts.fetch_add(1, Relaxed) + 1;
             tokio::task::yield_now().await;

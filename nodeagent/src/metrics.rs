@@ -409,7 +409,8 @@ impl AgentMetrics {
     }
 
     async fn sample_cpu(&self) {
-        let (metrics, with_pods) = (self.clone(), self.0.demand.lasts(Instant::now()));
+        let metrics = self.clone();
+        let with_pods = self.0.demand.lasts(Instant::now());
         let read = move |source: &UsageSource<'_>| {
             source
                 .rates

@@ -335,7 +335,8 @@ mod tests {
 
     /// The tokens of the server are numbered from 0.
     fn objects(is_down: &Arc<AtomicBool>) -> PodObjectCache {
-        let (is_down, count) = (Arc::clone(is_down), Arc::new(AtomicU32::new(0)));
+        let is_down = Arc::clone(is_down);
+        let count = Arc::new(AtomicU32::new(0));
         let service = tower::service_fn(move |request: http::Request<Body>| {
             let (code, tree) = if request.uri().path().ends_with("/token") && !is_down.load(Relaxed) {
                 (

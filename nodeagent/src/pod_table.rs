@@ -116,7 +116,8 @@ impl PodTable {
     /// Returns the pods that have not ended and that the node is not ending.
     pub(crate) fn active(&self) -> Vec<(Arc<Pod>, Arc<RuntimePod>)> {
         let active = |entry: &PodTableEntry| {
-            let (desired, observation) = (entry.desired.borrow(), entry.observation.borrow());
+            let desired = entry.desired.borrow();
+            let observation = entry.observation.borrow();
             let has_ended =
                 desired.removed || spec::is_finished(&desired.pod) || spec::is_final(&observation.status);
             (!has_ended && desired.ending.is_none())

@@ -157,7 +157,8 @@ impl KubeletConfiguration {
 
     /// The sums of `kubeReserved` and `systemReserved`: thousandths of a core, bytes of memory, and bytes of the disk.
     pub fn reserved(&self) -> [u64; 3] {
-        let (kube, system) = (self.kube_reserved, self.system_reserved);
+        let kube = self.kube_reserved;
+        let system = self.system_reserved;
         [
             kube.cpu.0.saturating_add(system.cpu.0),
             kube.memory.0.saturating_add(system.memory.0),
@@ -326,7 +327,8 @@ authorization: {mode: Webhook, webhook: {cacheAuthorizedTTL: 0s, cacheUnauthoriz
         let own =
             "cgroupDriver: systemd\nclusterDNS: [10.96.0.10]\nhealthzPort: 10248\nrotateCertificates: true
 staticPodPath: /etc/kubernetes/manifests\nresolvConf: /run/systemd/resolve/resolv.conf\nfeatureGates: {}";
-        let (settings, default) = (generated("0s", own), KubeletConfiguration::default());
+        let settings = generated("0s", own);
+        let default = KubeletConfiguration::default();
         assert_eq!(settings.image_age_min, default.image_age_min);
         assert_eq!(
             settings.eviction_pressure_transition_period,

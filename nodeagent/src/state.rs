@@ -187,7 +187,8 @@ impl StateDb {
         key: &str,
         change: impl FnOnce(Option<&T>) -> Option<T> + Send + 'static,
     ) -> Result<(), StateError> {
-        let (state, key) = (self.clone(), full_key::<T>(key));
+        let state = self.clone();
+        let key = full_key::<T>(key);
         let work = tokio::task::spawn_blocking(move || {
             let _writing = state
                 .0

@@ -173,8 +173,10 @@ mod tests {
         let at = |name: &str| folder.path().join(name);
         let mut options = AgentOptions::new("a", std::net::Ipv4Addr::LOCALHOST.into());
         options.runtime_endpoint = at("no.sock").display().to_string();
-        (options.pods_dir, options.logs_dir) = (at("kubelet"), at("logs"));
-        (options.cni_state_dir, options.cni_conf_dir) = (at("networks"), Some(at("net.d")));
+        options.pods_dir = at("kubelet");
+        options.logs_dir = at("logs");
+        options.cni_state_dir = at("networks");
+        options.cni_conf_dir = Some(at("net.d"));
         options.log_links_dir = Some(at("links"));
         let make = |name: &str| std::fs::create_dir_all(at(name)).expect("a directory");
         [

@@ -39,7 +39,8 @@ fn export_version(release: &str) -> Result<(u32, u32), Box<dyn Error>> {
     let [major, minor, _] = release.splitn(3, '.').collect::<Vec<_>>()[..] else {
         return Err(format!("{VERSION} must contain MAJOR.MINOR.PATCH, not {release:?}").into());
     };
-    let (major, minor): (u32, u32) = (major.parse()?, minor.parse()?);
+    let major: u32 = major.parse()?;
+    let minor: u32 = minor.parse()?;
     println!("cargo::rustc-env=KUBERNETES_RELEASE={release}");
     println!("cargo::rustc-env=KUBERNETES_MAJOR={major}");
     println!("cargo::rustc-env=KUBERNETES_MINOR={minor}");

@@ -53,7 +53,8 @@ pub(crate) async fn answer(
 
 /// Returns whether every other member has given what it has.
 async fn ask_all(past: &Arc<History>, replica: &Replica) -> bool {
-    let (before, mut is_done) = (past.oldest().revision, true);
+    let before = past.oldest().revision;
+    let mut is_done = true;
     for other in replica.other_servers() {
         if let Err(error) = copy_from(past, &other).await {
             tracing::debug!(%error, "failed to copy the history of another server, retrying");

@@ -154,9 +154,14 @@ mod tests {
             name: Arc::from("n"),
         };
         let bytes = vec![0; 1024].into();
-        let (metadata, revision_at) = (0..0, 0);
-        let (labels, attributes, owners) = (Vec::new(), Vec::new(), Vec::new());
-        let (uid, version, sealing) = ("u".into(), "v1".into(), None);
+        let metadata = 0..0;
+        let revision_at = 0;
+        let labels = Vec::new();
+        let attributes = Vec::new();
+        let owners = Vec::new();
+        let uid = "u".into();
+        let version = "v1".into();
+        let sealing = None;
         let object = StoredObject {
             key,
             uid,
@@ -228,7 +233,8 @@ mod tests {
 
     #[test]
     fn a_watch_finds_its_changes_at_each_position_of_a_long_history() {
-        let (history, interest) = (history(700), mvcc::Interest::Resource("r".into()));
+        let history = history(700);
+        let interest = mvcc::Interest::Resource("r".into());
         for after in 0..702 {
             let found = history.concerning(&interest, Revision(after)).unwrap();
             assert!(

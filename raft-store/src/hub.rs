@@ -156,7 +156,8 @@ impl WatchHub {
     /// Subscribes to a subject. No change is lost between `joined` and the first position.
     pub(crate) fn join(&self, subject: &TopicKey) -> Subscription {
         let mut topics = lock(&self.topics);
-        let (stopped, seed) = (topics.stopped, *topics.by_resource.hasher());
+        let stopped = topics.stopped;
+        let seed = *topics.by_resource.hasher();
         let indexes = match &subject.resource {
             Some(resource) => topics.by_resource.entry(resource.clone()).or_default(),
             None => &mut topics.of_any_resource,

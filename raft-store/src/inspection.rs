@@ -57,7 +57,8 @@ fn files(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 fn is_cut(path: &Path) -> bool {
     let walk = || -> io::Result<bool> {
         let mut file = BufReader::new(File::open(path)?);
-        let (bytes, mut head) = (fs::metadata(path)?.len(), [0; HEAD]);
+        let bytes = fs::metadata(path)?.len();
+        let mut head = [0; HEAD];
         file.read_exact(&mut head)?;
         if check_head(&head).is_err() {
             return Ok(false);
@@ -145,7 +146,8 @@ mod tests {
         let dir = folder.path();
         written(dir).await;
         assert_eq!(inspect(dir), Ok(()));
-        let (whole, mut refused) = (contents(dir), 0);
+        let whole = contents(dir);
+        let mut refused = 0;
         assert!(whole.contains_key(&dir.join("raft/db")), "{:?}", whole.keys());
         for (path, bytes) in &whole {
             for kept in [None, Some(0), Some(bytes.len() / 2)] {

@@ -204,7 +204,8 @@ impl StateMachine {
         self.state = state;
         self.changes.clear();
         self.shared.unread.take(Revision(u64::MAX));
-        let (revision, oldest) = (self.state.revision(), self.state.history().oldest());
+        let revision = self.state.revision();
+        let oldest = self.state.history().oldest();
         *self.shared.old_views() = OldViews::default();
         self.shared.state.store(Arc::new(self.state.clone()));
         self.shared.applied.send_replace(revision);

@@ -40,7 +40,8 @@ impl StoreMaintenance {
             space,
         } = self;
         let mut retention = CompactionPlanner::default();
-        let (mut applied, mut snapshot) = (shared.applied(), None::<Instant>);
+        let mut applied = shared.applied();
+        let mut snapshot = None::<Instant>;
         loop {
             // Without writes nothing grows. The history still gets older, so it is checked at intervals.
             let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
@@ -86,7 +87,9 @@ fn is_crowded(history: &RecentHistory, limits: &StoreLimits) -> bool {
 /// Finds out whether the disk is full. Checks shortly after each write, at long intervals without writes, and at short
 /// ones while the disk is full. A leader whose disk becomes full transfers its leadership.
 pub(crate) async fn watch_space(space: Arc<DiskSpace>, replica: Replica, shared: Arc<PublishedState>) {
-    let (mut applied, mut was_full, mut checked) = (shared.applied(), false, Instant::now());
+    let mut applied = shared.applied();
+    let mut was_full = false;
+    let mut checked = Instant::now();
     loop {
         if !was_full {
             let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;

@@ -46,6 +46,7 @@ pub(crate) fn cost(command: &Command) -> usize {
 }
 
 pub(crate) fn proposal_id(seams: &Env) -> ProposalId {
-    let (high, low) = (seams.random.next(), seams.random.next());
+    let high = seams.random.next();
+    let low = seams.random.next();
     ProposalId(u128::from(high) << 64 | u128::from(low))
 }

@@ -127,7 +127,8 @@ impl Store {
             None => Self::open_on(|| Ok(RaftStorage::in_memory()), options, seams).await,
             Some(dir) => {
                 let space = Arc::new(DiskSpace::of(&dir));
-                let (dir, within) = (Arc::<Path>::from(dir), space.clone());
+                let dir = Arc::<Path>::from(dir);
+                let within = space.clone();
                 let opener = Arc::new(move || opened_aside(dir.clone(), within.clone()));
                 let thread = StoreThread::start().await.map_err(OpenError::Medium)?;
                 let runtime = thread.runtime().clone();
@@ -167,7 +168,8 @@ impl Store {
             let identity = options.peering.as_ref().map(|peering| peering.cluster.clone());
             let peering = options.peering.map(Arc::new);
             let alarm = PanicAlarm::default();
-            let (id, held) = (options.member, options.limits.log_held_bytes_max);
+            let id = options.member;
+            let held = options.limits.log_held_bytes_max;
             let starting = Replica::start(opener, id, peering, held, thread.is_some(), &seams, alarm.clone());
             let (replica, background, shared) = starting.await?;
             let tasks = CancellationToken::new();

@@ -20,7 +20,8 @@ pub(crate) struct StoreThread {
 
 impl StoreThread {
     pub(crate) async fn start() -> io::Result<Self> {
-        let ((stop, stopped), (started, runtime)) = (oneshot::channel(), oneshot::channel());
+        let (stop, stopped) = oneshot::channel();
+        let (started, runtime) = oneshot::channel();
         std::thread::Builder::new().name("store".into()).spawn(move || {
             let runtime = Builder::new_current_thread()
                 .enable_all()
@@ -58,10 +59,8 @@ mod tests {
     async fn the_threads_of_a_burst_end_while_other_work_goes_on() {
         thread_local!(static UNTIL_THE_END: Cell<Option<Arc<Barrier>>> = const { Cell::new(None) });
         const THREADS: usize = 4;
-        let (store, burst) = (
-            StoreThread::start().await.unwrap(),
-            Arc::new(Barrier::new(THREADS)),
-        );
+        let store = StoreThread::start().await.unwrap();
+        let burst = Arc::new(Barrier::new(THREADS));
         for burst in vec![burst.clone(); THREADS] {
             store.runtime().spawn_blocking(move || {
                 burst.wait();

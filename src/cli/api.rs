@@ -147,11 +147,9 @@ impl UserClient {
     /// The administrator of the server whose data is in a directory.
     pub(super) fn administrator(url: &str, dir: &std::path::Path) -> Result<Self, Failure> {
         let read = |name| kontiki_cluster::administration::read_key(dir, name);
-        let (authority, certificate, key) = (
-            read("pki/ca.crt")?,
-            read("pki/admin.crt")?,
-            read("pki/admin.key")?,
-        );
+        let authority = read("pki/ca.crt")?;
+        let certificate = read("pki/admin.crt")?;
+        let key = read("pki/admin.key")?;
         let remote = KubeconfigClient::with_keys(url, [&authority, &certificate, &key]);
         remote.map(Self).step("cannot use the keys of the administrator")
     }
@@ -336,10 +334,8 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, Failure> {
 }
 
 fn refusal(code: u16, body: &[u8]) -> Failure {
-    let (text, status) = (
-        String::from_utf8_lossy(body),
-        apiserver::documents(&String::from_utf8_lossy(body)).unwrap_or_default(),
-    );
+    let text = String::from_utf8_lossy(body);
+    let status = apiserver::documents(&String::from_utf8_lossy(body)).unwrap_or_default();
     let message = status
         .first()
         .and_then(|status| status["message"].as_str())

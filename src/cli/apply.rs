@@ -137,7 +137,8 @@ async fn without_origin(api: &UserClient, objects: Vec<Value>) -> Result<Vec<Val
     } else {
         Vec::new()
     };
-    let (mut prepared, mut copies) = (Vec::new(), 0);
+    let mut prepared = Vec::new();
+    let mut copies = 0;
     for mut object in objects {
         let stored = if was_read(&object) {
             stored_uid(api, &resources, &object).await?
@@ -187,10 +188,8 @@ async fn stored_uid(
     let Some(resource) = resources.iter().find(|resource| resource.is_called(&word)) else {
         return Ok(None);
     };
-    let (path, name) = (
-        resource.path(str_at(object, "metadata.namespace")),
-        str_at(object, "metadata.name"),
-    );
+    let path = resource.path(str_at(object, "metadata.namespace"));
+    let name = str_at(object, "metadata.name");
     match api.quietly(&format!("{path}/{name}"), &[], JSON).await {
         Err(failure) if failure.code() == FailureCode::NotFound as u8 => Ok(None),
         found => Ok(Some(found?["metadata"]["uid"].take())),
@@ -295,10 +294,8 @@ impl UndeleteArgs {
             },
         };
         self.commit.api.run(async |api| {
-            let (target, at) = (
-                object.find_one(api).await?,
-                self.at.map(|at| at.to_string()).unwrap_or_default(),
-            );
+            let target = object.find_one(api).await?;
+            let at = self.at.map(|at| at.to_string()).unwrap_or_default();
             let resource = target.resource.qualified();
             let query = [
                 ("resource", &*resource),

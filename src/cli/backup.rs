@@ -204,8 +204,8 @@ impl BackupCommandArgs {
                 keys,
                 connection,
             } => {
-                let ((json, text), keys) =
-                    (list(&dir)?, keys.as_deref().map(ExportedKeys::read).transpose()?);
+                let (json, text) = list(&dir)?;
+                let keys = keys.as_deref().map(ExportedKeys::read).transpose()?;
                 let data = reading::VolumeRepositories {
                     dir: &dir,
                     keys: keys.as_ref(),
@@ -275,7 +275,8 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
     const POLLS_BEFORE_FAILURE: u32 = 24;
     const POLLS_MAX: u32 = 1200;
     connection.note_foreign(&schedule.directory)?;
-    let (members, client) = (connection.members()?, connection.client()?);
+    let members = connection.members()?;
+    let client = connection.client()?;
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": schedule});
     client
@@ -335,7 +336,8 @@ async fn unschedule(connection: &ConnectionFlags) -> CommandOutput {
 }
 
 fn list(dir: &Path) -> CommandOutput {
-    let (backups, mut listed) = (folder::list(dir)?, Vec::new());
+    let backups = folder::list(dir)?;
+    let mut listed = Vec::new();
     let width = backups.iter().map(|backup| backup.name.len()).max().unwrap_or(0);
     let mut text = format!(
         "{:width$}  {:20}  {:20}  VERIFIED  VERSION  REVISIONS",
@@ -419,7 +421,8 @@ impl BackupLocationArgs {
         keys: Option<&Path>,
         volumes: Option<(&ConnectionFlags, &ProgressReporter)>,
     ) -> CommandOutput {
-        let (mut backup, keys) = (self.find()?, keys.map(ExportedKeys::read).transpose()?);
+        let mut backup = self.find()?;
+        let keys = keys.map(ExportedKeys::read).transpose()?;
         let checked = backup.load(RestoreTarget::Latest).and_then(|loaded| {
             keys.as_ref()
                 .map(|keys| keys.check(loaded.state.view()))
@@ -454,10 +457,8 @@ impl BackupLocationArgs {
             tracing::warn!(%failure, "cannot record the result of the verification");
         }
         let (revision, census, volumes) = checked?;
-        let (mut json, mut text) = (
-            json!(backup),
-            format!("backup {} is whole up to revision {revision}", backup.name),
-        );
+        let mut json = json!(backup);
+        let mut text = format!("backup {} is whole up to revision {revision}", backup.name);
         if let Some(apiserver::ObjectCensus {
             kinds,
             objects,

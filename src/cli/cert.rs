@@ -120,7 +120,8 @@ fn table(listed: &Value) -> String {
     lines.extend(items(listed).iter().map(|one| {
         let [identity, usage, state, host] =
             ["identity", "use", "state", "host"].map(|field| text(&one[field]));
-        let (expires, renewal) = (date(&one["expires"]), date(&one["nextRenewal"]));
+        let expires = date(&one["expires"]);
+        let renewal = date(&one["nextRenewal"]);
         format!("{identity:width$}  {usage:6}  {expires:10}  {renewal:12}  {state:8}  {host}")
     }));
     lines

@@ -113,15 +113,13 @@ impl CheckArgs {
     }
 
     fn benchmark(&self, root: &Command, wanted: &IntendedUse) -> Result<(), Failure> {
-        let (
-            IntendedUse {
-                role,
-                has_node,
-                data_dir,
-                ..
-            },
-            settings,
-        ) = (wanted, self.settings(root, wanted.role)?);
+        let IntendedUse {
+            role,
+            has_node,
+            data_dir,
+            ..
+        } = wanted;
+        let settings = self.settings(root, wanted.role)?;
         let own = data_dir.join(role.to_string());
         if let Err(error) = std::fs::read_dir(&own) {
             let code = if error.kind() == std::io::ErrorKind::NotFound {

@@ -123,7 +123,8 @@ impl ConfigShowArgs {
                 .max()
                 .unwrap_or_default()
         };
-        let (names, values) = (width(|line| &line.name), width(|line| &line.value));
+        let names = width(|line| &line.name);
+        let values = width(|line| &line.value);
         let rows = lines.iter().map(|line| match self.origin {
             true => format!("{:names$}  {:values$}  {}", line.name, line.value, line.origin),
             false => format!("{:names$}  {}", line.name, line.value),

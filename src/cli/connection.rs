@@ -177,10 +177,8 @@ impl ConnectionFlags {
         if self.api.is_given() || self.local_name().is_some() || self.server.is_some() {
             return None;
         }
-        let (settings, role) = (
-            own_url::settings().unwrap_or_default(),
-            ServiceRole::installed().unwrap_or_default(),
-        );
+        let settings = own_url::settings().unwrap_or_default();
+        let role = ServiceRole::installed().unwrap_or_default();
         let value = |name: &str| settings.node.get(name)?.values.first().map(PathBuf::from);
         let data_dir = value("data-dir")
             .filter(|_| self.find_cluster)

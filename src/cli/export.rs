@@ -126,7 +126,8 @@ async fn documents(api: &UserClient, namespaces: BTreeSet<String>) -> Result<Str
     resources.retain(|resource| {
         resource.namespaced && resource.plural != "events" && resource.group != "metrics.k8s.io"
     });
-    let (mut objects, mut custom) = (Vec::new(), BTreeSet::<String>::new());
+    let mut objects = Vec::new();
+    let mut custom = BTreeSet::<String>::new();
     for namespace in &namespaces {
         let found = api
             .quietly(&format!("/api/v1/namespaces/{namespace}"), &[], super::api::JSON)
@@ -192,7 +193,8 @@ async fn list(
     resource: &PreferredResource,
     namespace: &str,
 ) -> Result<Vec<Value>, Failure> {
-    let (mut objects, mut token) = (Vec::new(), String::new());
+    let mut objects = Vec::new();
+    let mut token = String::new();
     loop {
         let query = [("limit", "250"), ("continue", token.as_str())];
         let page = api

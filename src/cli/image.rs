@@ -110,7 +110,8 @@ impl ImageVerb {
                 all_namespaces,
                 common,
             } => {
-                let (scope, mut removed) = (common.connect(all_namespaces)?, Vec::new());
+                let scope = common.connect(all_namespaces)?;
+                let mut removed = Vec::new();
                 let ended = run(scope.remove(&names, &mut removed));
                 let line =
                     |image: &PushedImage| format!("{} removed from {}", safe(&image.name), scope.name());
@@ -152,7 +153,8 @@ impl ImagePushArgs {
                 "select the cluster with --local {name}, or name the image with --name {name}:latest"
             )));
         }
-        let (scope, mut pushed) = (self.common.connect(self.all_namespaces)?, Vec::new());
+        let scope = self.common.connect(self.all_namespaces)?;
+        let mut pushed = Vec::new();
         let ended = run(Box::pin(async {
             // An export can take minutes, so a cluster that cannot take images is noticed first. A user may push
             // without the permission to list.
@@ -318,7 +320,8 @@ impl PushedImagesClient {
     async fn remove(&self, names: &[String], removed: &mut Vec<PushedImage>) -> Result<(), Failure> {
         let mut missing = None;
         for name in names {
-            let (query, body) = ([("name", name.as_str())], upload::whole(Vec::new()));
+            let query = [("name", name.as_str())];
+            let body = upload::whole(Vec::new());
             let answer =
                 tokio::time::timeout(ANSWER_MAX, self.send(Method::DELETE, PATH, &query, body)).await;
             let silent = |_| {
@@ -373,10 +376,8 @@ impl PushedImagesClient {
             .ok()
             .and_then(|nodes| items(&nodes["items"]).first())
         {
-            let (node, architecture) = (
-                cell(&node["metadata"]["name"]),
-                cell(&node["metadata"]["labels"]["kubernetes.io/arch"]),
-            );
+            let architecture = cell(&node["metadata"]["labels"]["kubernetes.io/arch"]);
+            let node = cell(&node["metadata"]["name"]);
             let platforms = image.platforms.join(", ");
             warn(&format!(
                 "{} is for {platforms}, and cannot run on nodes with {architecture} such as {node}",

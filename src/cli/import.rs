@@ -73,7 +73,8 @@ impl ImportArgs {
             import::check_vacant(&self.data_dir)?;
         }
         let read = import::ImportedCluster::read(self.request()?, progress)?;
-        let (mut json, mut text) = (json!(read.report), described(&read.report));
+        let mut json = json!(read.report);
+        let mut text = described(&read.report);
         if let Some(translated) = self.translated(&read.report)? {
             text += &format!(
                 "\n\n# The configuration of k3s as /etc/kontiki/config.yaml:\n{}",

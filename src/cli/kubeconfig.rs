@@ -127,7 +127,8 @@ impl KubeconfigCreateArgs {
         self.file
             .as_ref()
             .map_or_else(|| answer(text.trim_end()), |file| write_private(file, &text))?;
-        let (Self { user, role, .. }, binding) = (&self, quoted(&self.binding()));
+        let Self { user, role, .. } = &self;
+        let binding = quoted(&self.binding());
         let until = issued.validity().map(|(_, until)| until).unwrap_or_default();
         eprintln!("{user} has the role {role}; the certificate is valid until {until}");
         for namespace in &self.namespace {
@@ -248,20 +249,16 @@ impl KubeconfigCreateArgs {
     }
 
     fn text(&self, server: &str, authority: &str, issued: &IssuedCertificate) -> String {
-        let (mut cluster, mut context) = (
-            json!({"server": server}),
-            json!({"cluster": "kontiki", "user": self.user}),
-        );
+        let mut cluster = json!({"server": server});
+        let mut context = json!({"cluster": "kontiki", "user": self.user});
         if !authority.is_empty() {
             cluster["certificate-authority-data"] = STANDARD.encode(authority).into();
         }
         if let Some(namespace) = self.namespace.first() {
             context["namespace"] = namespace.as_str().into();
         }
-        let (certificate, key) = (
-            STANDARD.encode(issued.certificate_pem()),
-            STANDARD.encode(issued.key_pem()),
-        );
+        let certificate = STANDARD.encode(issued.certificate_pem());
+        let key = STANDARD.encode(issued.key_pem());
         apiserver::transfer::yaml(&json!({
             "apiVersion": "v1", "kind": "Config", "current-context": self.user,
             "clusters": [{"name": "kontiki", "cluster": cluster}],

@@ -33,7 +33,8 @@ pub(super) enum MonitoringVerb {
 
 impl MonitoringVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let (Self::Export { dir, output }, mut written) = (self, Vec::new());
+        let Self::Export { dir, output } = self;
+        let mut written = Vec::new();
         for (name, text) in FILES {
             let path = dir.join(name).display().to_string();
             std::fs::create_dir_all(&dir)

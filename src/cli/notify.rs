@@ -76,10 +76,8 @@ async fn test(api: &UserClient) -> Result<Vec<ReceiverTestResult>, Failure> {
         Err(failure) if failure.code() == FailureCode::NotFound as u8 => "create",
         found => found.map(|_| "update")?,
     };
-    let (metadata, data) = (
-        json!({"namespace": "kube-system", "name": NAME}),
-        json!({"asked": jiff::Timestamp::now()}),
-    );
+    let metadata = json!({"namespace": "kube-system", "name": NAME});
+    let data = json!({"asked": jiff::Timestamp::now()});
     let request = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
     let write = async |verb: &str| {
         api.post(TRANSACTIONS, &[], &json!({"items": [{verb: request}]}))

@@ -93,10 +93,8 @@ impl BackupState {
         let (loaded, highest) = history::load(from, None, at)?;
         keys.iter().try_for_each(|keys| keys.check(loaded.state.view()))?;
         let keyring = || keys.as_ref().map(ExportedKeys::keyring).transpose();
-        let (state, keyring) = (
-            DecryptingView::new(loaded.state.view().clone(), keyring()?.map(Into::into)),
-            keyring()?,
-        );
+        let state = DecryptingView::new(loaded.state.view().clone(), keyring()?.map(Into::into));
+        let keyring = keyring()?;
         Ok(Self {
             loaded,
             highest,
@@ -167,7 +165,8 @@ impl BackupState {
         let cluster = self.keys.as_ref().map(ExportedKeys::cluster).transpose()?;
         let mut copy = ClusterCopy::new(self.original(), cluster, &data)?;
         copy.changes.extend(plan.warnings.iter().cloned());
-        let (revision, time) = (self.state.revision(), self.loaded.time);
+        let revision = self.state.revision();
+        let time = self.loaded.time;
         let summary = format!(
             "the copy of revision {revision} of {time:.0} has {} objects, new credentials, and no node of the original",
             copy.objects()

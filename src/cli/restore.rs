@@ -223,10 +223,8 @@ impl RestoreArgs {
             .fix("choose another time with --at; the claims of ephemeral volumes are not restored")),
             _ => session.restore(request, &restored, self.into.as_deref()).await,
         };
-        let (mut json, mut lines) = (
-            json!(restored),
-            Vec::from_iter(self.into.is_none().then(|| report(&restored))),
-        );
+        let mut json = json!(restored);
+        let mut lines = Vec::from_iter(self.into.is_none().then(|| report(&restored)));
         let mut parts = if self.into.is_some() {
             Vec::new()
         } else {
@@ -282,11 +280,10 @@ impl RestoreArgs {
             keys,
             ..
         } = source;
-        let (revision, objects) = (state.view().revision().0, state.view().len());
-        let (volumes, wait) = (
-            BuiltInVolume::all(&source.state).count(),
-            self.wait_for_nodes.unwrap_or(NODE_WAIT),
-        );
+        let revision = state.view().revision().0;
+        let objects = state.view().len();
+        let volumes = BuiltInVolume::all(&source.state).count();
+        let wait = self.wait_for_nodes.unwrap_or(NODE_WAIT);
         let mut warnings = effects(source.original());
         let plan = source.plan(self.volumes.then(|| source.volume_restore(wait)).as_ref())?;
         warnings.extend(source.revived().into_iter().chain(plan.warnings.iter().cloned()));
@@ -338,17 +335,14 @@ impl RestoreArgs {
         } else {
             CopyVolumesFlag::Empty
         })?;
-        let (mut warnings, volumes) = (rehearsal.copy.changes.clone(), rehearsal.copy.volumes);
+        let mut warnings = rehearsal.copy.changes.clone();
+        let volumes = rehearsal.copy.volumes;
         warnings.push(OPEN_NETWORK.to_owned());
-        let (revision, time, objects) = (
-            source.state.revision().0,
-            source.loaded.time,
-            rehearsal.copy.objects(),
-        );
-        let (mut text, parts) = (
-            rehearsal.summary.clone() + &listed(&warnings) + &rehearsal.plan.text(),
-            rehearsal.plan.parts.clone(),
-        );
+        let revision = source.state.revision().0;
+        let time = source.loaded.time;
+        let objects = rehearsal.copy.objects();
+        let mut text = rehearsal.summary.clone() + &listed(&warnings) + &rehearsal.plan.text();
+        let parts = rehearsal.plan.parts.clone();
         if !self.dry_run {
             create_server_dir(dir, |dir| rehearsal.write(dir))?;
             text += &format!(

@@ -37,7 +37,8 @@ impl RevertArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let object = self.object.find_one(api).await?;
-            let (resource, to) = (object.resource.qualified(), self.to.to_string());
+            let resource = object.resource.qualified();
+            let to = self.to.to_string();
             let name = quoted(&format!("{resource}/{}", object.name));
             let namespace = Some(object.namespace.clone()).filter(|namespace| !namespace.is_empty());
             let arguments = format!("{name}{}{}", words([("namespace", namespace)]), self.api.flags());

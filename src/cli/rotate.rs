@@ -64,7 +64,8 @@ impl RotateArgs {
 }
 
 fn text(subject: RotationSubject, action: RotationAction, rotation: &RotationStatus, flags: &str) -> String {
-    let (noun, command) = (subject.noun(), format!("{}{flags}", subject.command()));
+    let noun = subject.noun();
+    let command = format!("{}{flags}", subject.command());
     let states = match rotation.phase {
         RotationPhase::Single => ["signs", ""],
         RotationPhase::Trusted => ["old, signs", "new, trusted"],

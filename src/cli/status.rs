@@ -155,10 +155,8 @@ fn page(status: &Value) -> Result<String, Failure> {
         let tolerance = servers
             .may_fail()
             .map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
-        let (voting, witnesses) = (
-            servers.voters() - servers.witnesses(),
-            member::and_witnesses(&servers),
-        );
+        let voting = servers.voters() - servers.witnesses();
+        let witnesses = member::and_witnesses(&servers);
         lines.push(format!("Servers       {voting} voting{witnesses}, {tolerance}"));
     }
     lines.extend(summary(status).iter().map(|one| line(one)));
@@ -193,7 +191,8 @@ fn incident(findings: &[Value]) -> String {
     };
     let (cause, symptoms) = findings.split_first().expect("a chunk is not empty");
     let has_next_step = |symptom: &&Value| symptom["cause"]["hasNextStep"] == true;
-    let (mut lines, mut others) = (vec![format!("\n{}", head(cause))], 0);
+    let mut lines = vec![format!("\n{}", head(cause))];
+    let mut others = 0;
     for (number, symptom) in symptoms.iter().enumerate() {
         match number < SYMPTOMS_SHOWN_MAX || symptom["name"] == FindingName::VolumeLost.as_str() {
             true => lines.push(format!("  {}", head(symptom))),
@@ -214,7 +213,9 @@ fn incident(findings: &[Value]) -> String {
 }
 
 fn summary(status: &Value) -> Vec<String> {
-    let (workers, backups, store) = (&status["workers"], &status["backups"], &status["store"]);
+    let workers = &status["workers"];
+    let backups = &status["backups"];
+    let store = &status["store"];
     let seconds = |time: &Value| {
         text(time)
             .parse::<Timestamp>()

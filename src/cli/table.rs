@@ -102,7 +102,8 @@ pub(super) fn time(value: &Value) -> String {
     let Some(time) = value.as_str().and_then(|text| text.parse::<Timestamp>().ok()) else {
         return cell(value);
     };
-    let (time, now) = (time.to_zoned(TimeZone::system()), jiff::Zoned::now());
+    let time = time.to_zoned(TimeZone::system());
+    let now = jiff::Zoned::now();
     time.strftime(if time.date() == now.date() { "%T" } else { "%F %T" })
         .to_string()
 }

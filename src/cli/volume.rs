@@ -149,15 +149,11 @@ pub(super) async fn back_up(
     of_objects: &Backup,
     progress: &ProgressReporter,
 ) -> Result<OperationResults, Failure> {
-    let (session, mut claims) = (
-        VolumeSession::new(connection, progress)?,
-        BTreeMap::<String, Vec<String>>::new(),
-    );
+    let session = VolumeSession::new(connection, progress)?;
+    let mut claims = BTreeMap::<String, Vec<String>>::new();
     for volume in volumes {
-        let (namespace, name) = (
-            str_at(volume, "spec.claimRef.namespace"),
-            str_at(volume, "spec.claimRef.name"),
-        );
+        let namespace = str_at(volume, "spec.claimRef.namespace");
+        let name = str_at(volume, "spec.claimRef.name");
         claims
             .entry(namespace.to_owned())
             .or_default()
@@ -237,7 +233,8 @@ impl VolumeOperationFlags {
 
 impl VolumeCommonFlags {
     fn print(&self, ended: &OperationResults) -> Result<(), Failure> {
-        let (parts, undo) = (ended.parts(), ended.undo_commands(&self.connection.flags()));
+        let parts = ended.parts();
+        let undo = ended.undo_commands(&self.connection.flags());
         let own = Some(ended.text()).filter(|text| !text.is_empty());
         let lines = Vec::from_iter(
             own.into_iter()
@@ -246,10 +243,8 @@ impl VolumeCommonFlags {
         );
         let mut json = json!({"operations": ended.json(), "notes": ended.notes});
         if !parts.is_empty() {
-            (json["plan"], json["undo"]) = (
-                json!(parts),
-                undo.iter().map(|undo| json!(undo.command)).collect(),
-            );
+            json["plan"] = json!(parts);
+            json["undo"] = undo.iter().map(|undo| json!(undo.command)).collect();
         }
         self.output.print(
             &json,

@@ -105,7 +105,9 @@ pub(super) fn publish(
     node: &str,
     openings: &NodeExposure,
 ) -> impl Future<Output = ()> + use<> {
-    let (client, node, addresses) = (client.clone(), node.to_owned(), openings.annotation());
+    let client = client.clone();
+    let node = node.to_owned();
+    let addresses = openings.annotation();
     async move {
         let publishing = || async {
             match &addresses {

@@ -56,10 +56,13 @@ impl AgentHandle {
             &config.cluster,
         )
         .await?;
-        let (client, (moved_server, moved)) = (worker.client("kubelet"), watch::channel(None));
-        let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
+        let client = worker.client("kubelet");
+        let (moved_server, moved) = watch::channel(None);
+        let stop = CancellationToken::new();
+        let mut tasks = JoinSet::new();
         let (sender, failed) = mpsc::channel(4);
-        let (name, socket) = (node.name.clone(), node.runtime_endpoint.clone());
+        let name = node.name.clone();
+        let socket = node.runtime_endpoint.clone();
         let (serving, renewed) = worker.serving((&node.name, node.address))?;
         let clients = node::NodeClients {
             agent: client.clone(),
@@ -111,13 +114,12 @@ impl AgentHandle {
         node: NodeConfig,
         cluster: &ClusterSettings,
     ) -> Result<Self, Failure> {
-        let (stop, mut tasks, (sender, failed)) =
-            (CancellationToken::new(), JoinSet::new(), mpsc::channel(4));
-        let (name, socket, client) = (
-            node.name.clone(),
-            node.runtime_endpoint.clone(),
-            clients.agent.clone(),
-        );
+        let stop = CancellationToken::new();
+        let mut tasks = JoinSet::new();
+        let (sender, failed) = mpsc::channel(4);
+        let name = node.name.clone();
+        let socket = node.runtime_endpoint.clone();
+        let client = clients.agent.clone();
         let shutdown = node::spawn(
             &mut tasks,
             clients,

@@ -39,7 +39,8 @@ pub(super) async fn lead(client: Client, dns: IpAddr, has_ingress: bool) {
 pub(super) async fn label_node(client: Client, name: String) {
     let resource = ResourceType::of::<Node>();
     let source = WatchSource::all(&resource).fields(&format!("metadata.name={name}"));
-    let (mut nodes, mut labelled) = (TypedWatcher::<Node>::new(client.clone(), source), None);
+    let mut nodes = TypedWatcher::<Node>::new(client.clone(), source);
+    let mut labelled = None;
     loop {
         let node = match nodes.next().await {
             WatcherEvent::Listed(mut nodes) => nodes.pop(),

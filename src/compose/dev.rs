@@ -42,7 +42,9 @@ pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Resu
         Vec::new()
     };
     let mut server = ServerHandle::compose(config).await?;
-    let (api, store, stop) = (server.api.clone(), server.store.clone(), server.stop.clone());
+    let api = server.api.clone();
+    let store = server.store.clone();
+    let stop = server.stop.clone();
     let has_nodes = store
         .view()
         .list("nodes", None, None)
@@ -92,7 +94,8 @@ async fn populate(server: &ServerHandle, count: Option<u32>) -> Result<(), Failu
 /// Runs the simulator until `stop`. After each reset, it starts again with empty caches.
 async fn simulate(api: ApiServer, stop: CancellationToken) {
     while !stop.is_cancelled() {
-        let (api, until) = (api.pinned().await, stop.child_token());
+        let api = api.pinned().await;
+        let until = stop.child_token();
         let running = restarting("simulator", until.clone(), |attempt| {
             simulator::run(simulator_client(&api), attempt)
         });

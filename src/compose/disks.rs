@@ -16,7 +16,8 @@ use super::ServerConfig;
 /// The backups of a server.
 pub(super) fn backups(config: &ServerConfig, store: &Store) -> BackupRunner {
     if let Some(node) = &config.node {
-        let (settings, pods_dir) = (node.profile.kubelet.clone(), node.pods_dir.clone());
+        let settings = node.profile.kubelet.clone();
+        let pods_dir = node.pods_dir.clone();
         share_disks_with_node(Box::new(move |capacity| {
             nodeagent::reserve_on(capacity, &settings, &pods_dir)
         }));

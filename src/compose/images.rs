@@ -51,7 +51,9 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
     };
     let distribution = ImageDistribution::start(server, DigestResolver::new(sources.ok(), proxies));
     distribution.serve_manual_backups(backups);
-    let (own, backups, dir) = (distribution.clone(), backups.clone(), keys.dir.clone());
+    let own = distribution.clone();
+    let backups = backups.clone();
+    let dir = keys.dir.clone();
     let saving = retrying("image-backups", move || {
         own.clone().keep_backups(backups.clone(), dir.clone())
     });

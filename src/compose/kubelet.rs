@@ -35,7 +35,8 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<Vec<SocketAddr>
         .fix("remove the field, or give the node this address with --node-ip"));
     }
     limit_pods(options);
-    let (reserved, written) = (&mut options.reserved, options.kubelet.reserved());
+    let reserved = &mut options.reserved;
+    let written = options.kubelet.reserved();
     let of_flags = [
         &mut reserved.cpu_millis,
         &mut reserved.memory_bytes,
@@ -158,7 +159,8 @@ mod tests {
             (MAX_PODS, 500, false, 500),
         ] {
             let mut options = options();
-            (options.max_pods, options.kubelet.max_pods) = (flag, Some(written));
+            options.max_pods = flag;
+            options.kubelet.max_pods = Some(written);
             options.cni_conf_dir.take_if(|_| !is_built_in);
             apply(&mut options).unwrap();
             assert_eq!(options.max_pods, expected, "{flag} {written} {is_built_in}");
@@ -167,10 +169,8 @@ mod tests {
 
     #[test]
     fn resolv_conf_applies_to_pods_and_to_the_dns_of_the_cluster() {
-        let (mut options, path) = (
-            options(),
-            file("resolv", "nameserver 192.0.2.1\nnameserver 192.0.2.53 # own\n"),
-        );
+        let mut options = options();
+        let path = file("resolv", "nameserver 192.0.2.1\nnameserver 192.0.2.53 # own\n");
         options.kubelet.resolv_conf = Some(path.clone());
         assert_eq!(
             apply(&mut options).unwrap(),

@@ -60,7 +60,10 @@ pub(super) fn spawn(
     parts: &ControllerInputs,
     stop: &CancellationToken,
 ) {
-    let (api, store, stop, parts) = (api.clone(), store.clone(), stop.clone(), parts.clone());
+    let api = api.clone();
+    let store = store.clone();
+    let stop = stop.clone();
+    let parts = parts.clone();
     if parts.is_paused {
         tracing::warn!(
             "--no-controllers is set: while this server leads, the cluster has no controllers and no scheduler"
@@ -73,14 +76,16 @@ pub(super) fn spawn(
             "kube-controller-manager",
             None,
         );
-        let (store, pods) = (store.clone(), parts.scheduler.pods.clone());
+        let store = store.clone();
+        let pods = parts.scheduler.pods.clone();
         let standing_by = retrying("stand-by", move || {
             stand_by(client.clone(), store.clone(), pods.clone())
         });
         tasks.spawn(stop.clone().run_until_cancelled_owned(standing_by).map(drop));
     }
     tasks.spawn(async move {
-        let (mut leadership, mut issuer) = (store.leadership(), parts.issuer.clone());
+        let mut leadership = store.leadership();
+        let mut issuer = parts.issuer.clone();
         loop {
             let api = api.pinned().await;
             issuer.mark_unchanged();
@@ -88,7 +93,8 @@ pub(super) fn spawn(
             let gates = api.gates();
             let until = stop.child_token();
             let running = term.map(|term| {
-                let (api, parts) = (api.clone(), parts.clone());
+                let api = api.clone();
+                let parts = parts.clone();
                 tokio::spawn(restarting("leader", until.clone(), move |until| {
                     lead(api.clone(), term.0, gates, parts.clone(), until)
                 }))
@@ -183,10 +189,8 @@ async fn lead(
     let classes = parts.features.as_ref().map(|features| {
         let client =
             controller_runtime::Client::new(client::local(&api, approver.clone(), "kontiki", Some(term)));
-        let (dns, has_ingress) = (
-            parts.cluster.cluster_dns,
-            features.has(OptionalComponent::Ingress),
-        );
+        let dns = parts.cluster.cluster_dns;
+        let has_ingress = features.has(OptionalComponent::Ingress);
         until.run_until_cancelled(async move {
             tokio::join!(
                 retrying("runtime-classes", || runtime_classes::create(client.clone())),

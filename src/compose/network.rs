@@ -69,7 +69,8 @@ pub(super) async fn lead(
     server_ports: Vec<u16>,
     stop: CancellationToken,
 ) {
-    let (client, ports) = (&client, &server_ports);
+    let client = &client;
+    let ports = &server_ports;
     let mut tasks = vec![match features.has(OptionalComponent::Ingress) {
         true => restarting("ingress", stop.clone(), |stop| {
             ingress::control(client.clone(), stop)
@@ -98,10 +99,8 @@ async fn let_nodes_read_pods(client: Client) {
     let mut caches = CacheGroup::new(client.clone());
     caches.follow::<UntypedObject>(WatchSource::metadata(&POLICIES), |_| true);
     caches.changed().await;
-    let (resource, name) = (
-        ResourceType::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
-        format!("{PODS_ROLE}-nodes"),
-    );
+    let resource = ResourceType::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding");
+    let name = format!("{PODS_ROLE}-nodes");
     while let Err(error) = client
         .apply(
             &resource,

@@ -262,7 +262,8 @@ pub(super) fn spawn(
     let verdict = host::spawn(tasks, &clients, (&node, cluster), &mut options, stop);
     host::spawn_report(tasks, &clients, (&node, metrics), stop);
     options.pod_mtu = netproxy::routes::mtu(node.address).ok();
-    (options.images, options.has_cluster_images) = (prepare_pulls(&node, cluster)?, !clients.is_separate);
+    options.images = prepare_pulls(&node, cluster)?;
+    options.has_cluster_images = !clients.is_separate;
     // If all nodes renewed their leases at the same instant, a large cluster would have bursts.
     if clients.is_of_server {
         options.until_renewal = |every| apiserver::until_renewal(jiff::Timestamp::now(), every);
@@ -411,11 +412,9 @@ fn spawn_features(
         Vec::new()
     };
     let (enforcing, gate) = network::policies(client.clone(), &node.name, families);
-    let (addresses, logs_requests, metrics) = (
-        addresses.to_vec(),
-        node.features.ingress_access_log,
-        metrics.proxy.clone(),
-    );
+    let addresses = addresses.to_vec();
+    let logs_requests = node.features.ingress_access_log;
+    let metrics = metrics.proxy.clone();
     let node_ports = openings.ranges.clone();
     let serve = move |stop| {
         ingress::serve(

@@ -108,8 +108,10 @@ impl PreparedServer {
             explainer.explain(namespace, name)
         }));
         api_config.advertised = advertising.addresses();
-        let (backups, (ask_keys, requests)) = (super::disks::backups(&config, &store), mpsc::channel(1));
-        let (peering, mut server_token) = (CancellationToken::new(), None);
+        let backups = super::disks::backups(&config, &store);
+        let (ask_keys, requests) = mpsc::channel(1);
+        let peering = CancellationToken::new();
+        let mut server_token = None;
         peers.as_ref().map_or(Ok(()), ClusterPeers::keep)?;
         let member = peers.as_ref().map(ClusterPeers::member);
         inventory.inspect(|found| found.record(&server_start(&config), (member, &cluster), &tokens));
@@ -119,7 +121,8 @@ impl PreparedServer {
             peers.admitted(&store).await?;
             let (pages, accepted) =
                 peers.pages(&material.authority, backups.clone(), ask_keys, reporter.page())?;
-            (api_config.own_pages, server_token) = (Some(pages), Some(accepted));
+            api_config.own_pages = Some(pages);
+            server_token = Some(accepted);
             advertising.authority_pem = Some(material.authority.certificate_pem());
             renewal.add_peers(peers.material());
         }
@@ -153,7 +156,10 @@ fn compare(
     store: &Store,
     cluster: &ClusterSettings,
 ) -> Result<Option<SocketAddr>, Failure> {
-    let (Some(inventory), Some(dir)) = (inventory, &config.data_dir) else {
+    let Some(inventory) = inventory else {
+        return Ok(None);
+    };
+    let Some(dir) = &config.data_dir else {
         return Ok(None);
     };
     inventory.check_settings(store, cluster)?;
@@ -172,10 +178,8 @@ async fn establish(
         data_dir::check(dir)?;
         kontiki_cluster::succession::settle(dir)?;
     }
-    let (start, joins) = (
-        server_start(config),
-        peers.is_some_and(|peers| peers.join.is_some()),
-    );
+    let start = server_start(config);
+    let joins = peers.is_some_and(|peers| peers.join.is_some());
     let inventory = config
         .data_dir
         .as_ref()

@@ -54,7 +54,8 @@ pub struct ProxyConfig {
 /// # Errors
 /// The Lease was lost.
 pub async fn controllers(api: KubeconfigClient, wanted: ControllersConfig) -> Result<(), Failure> {
-    let (own, mut options) = (api.client(MANAGER), wanted.options);
+    let own = api.client(MANAGER);
+    let mut options = wanted.options;
     options.is_elected = true;
     options.certificates = wanted
         .authority
@@ -87,10 +88,8 @@ pub async fn scheduler(
 ) -> Result<(), Failure> {
     let client = api.client(SCHEDULER);
     config.is_elected = true;
-    let (seed, metrics) = (
-        u64::from(std::process::id()),
-        controllers::ControllerMetrics::default(),
-    );
+    let seed = u64::from(std::process::id());
+    let metrics = controllers::ControllerMetrics::default();
     let work = |stop| controllers::scheduler::run(|_| client.clone(), config, seed, metrics, stop);
     elected(client.clone(), SCHEDULER, Box::new(work)).await
 }
@@ -135,10 +134,8 @@ pub async fn agent(
     serving: Option<IssuedCertificate>,
     client_ca_pem: String,
 ) -> Result<(), Failure> {
-    let (now, names) = (
-        jiff::Timestamp::now(),
-        [node.name.clone(), node.address.to_string()],
-    );
+    let now = jiff::Timestamp::now();
+    let names = [node.name.clone(), node.address.to_string()];
     let own = || CertificateAuthority::create(&node.name, now)?.node_server(&node.name, &names, now);
     let serving = serving
         .map_or_else(own, Ok)

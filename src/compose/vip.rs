@@ -26,7 +26,8 @@ pub(super) async fn keep(vip: VirtualIp, store: Store, stop: CancellationToken) 
 
 async fn follow(vip: &VirtualIp, store: &Store, stop: &CancellationToken) {
     let mut leadership = store.leadership();
-    let (mut since, mut was_copy) = (None, false);
+    let mut since = None;
+    let mut was_copy = false;
     loop {
         let is_copy = is_copy(&store.view());
         if is_copy && !was_copy {

@@ -20,7 +20,8 @@ pub async fn run(
     let witness = Witness::prepare(config).await?;
     let store = Store::open(witness.options(), Env::system()).await;
     let store = store.map_err(|error| data_dir::unopened(&dir, &error))?;
-    let (stopped, peering) = (signals()?, CancellationToken::new());
+    let stopped = signals()?;
+    let peering = CancellationToken::new();
     let voting = async {
         witness.start::<WitnessChecks>(&store, &peering).await?;
         ready(&witness.description())?;

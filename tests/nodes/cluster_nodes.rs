@@ -318,7 +318,8 @@ fn the_machine_restarts(cluster: &Cluster) -> Result<()> {
             "jsonpath={.items[*].status.addresses[0].address}",
         ])
     };
-    let (before, name) = (addresses()?, &cluster.local.name);
+    let before = addresses()?;
+    let name = &cluster.local.name;
     let stopped = cluster.local.command("stop")?.status()?;
     assert!(stopped.success());
     for host in ["server-0", "agent-0", "agent-1"] {

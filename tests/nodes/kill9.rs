@@ -28,7 +28,8 @@ const LIFE_MS: (u64, u64) = (100, 900);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost() {
-    let (kills, seed) = (kills(KILLS), seed());
+    let kills = kills(KILLS);
+    let seed = seed();
     eprintln!("seed {seed}, {kills} kills");
     rig(kills, seed)
         .await

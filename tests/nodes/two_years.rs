@@ -97,7 +97,8 @@ impl Dated {
     }
 
     fn start_worker(&mut self) -> Result<()> {
-        let (folder, host) = (self.cluster.folder.path(), &self.cluster[WORKER]);
+        let folder = self.cluster.folder.path();
+        let host = &self.cluster[WORKER];
         let machine = folder.join("machine");
         std::fs::create_dir(&machine)?;
         let mut command = host.command(Path::new("unshare"));

@@ -212,10 +212,12 @@ async fn moved(cluster: &Cluster, vip: &str, fault: &str, from: usize) -> Result
     let began = Instant::now();
     let others: Vec<usize> = (0..3).filter(|host| *host != from).collect();
     let mut both = Duration::ZERO;
-    let (mut last, mut next) = (began, None);
+    let mut last = began;
+    let mut next = None;
     PROMPTLY
         .until("another server holds the address", async || {
-            let (old, new) = (holders(cluster, vip, &[from])?, holders(cluster, vip, &others)?);
+            let old = holders(cluster, vip, &[from])?;
+            let new = holders(cluster, vip, &others)?;
             let now = Instant::now();
             if !old.is_empty() && !new.is_empty() {
                 both += now - last;

@@ -97,8 +97,8 @@ impl Cluster {
     }
 
     async fn create(&mut self, mut object: Object, mut content: Value) -> Result<Object> {
-        (content["metadata"]["name"], content["metadata"]["labels"]) =
-            (json!(object.name), json!({"id": object.name}));
+        content["metadata"]["name"] = json!(object.name);
+        content["metadata"]["labels"] = json!({"id": object.name});
         object.uid =
             self.must(JANITOR, "POST", &object.collection, &content).await?["metadata"]["uid"].take();
         Ok(object)
@@ -189,7 +189,8 @@ async fn populate(cluster: &mut Cluster, random: &mut Random, namespace: &str) -
             "{base}/namespaces/{namespace}/{}",
             resource.split('.').next().unwrap_or_default()
         );
-        let (namespace, name) = (namespace.to_owned(), format!("o{number}"));
+        let namespace = namespace.to_owned();
+        let name = format!("o{number}");
         let object = Object {
             resource,
             namespace,
@@ -212,15 +213,13 @@ async fn delete(cluster: &mut Cluster, random: &mut Random, objects: &mut [Objec
     } else {
         ["Background", "Foreground", "Orphan"][random.below(3) as usize]
     };
-    let (
-        Object {
-            collection,
-            name,
-            resource,
-            ..
-        },
-        options,
-    ) = (&objects[at], json!({"propagationPolicy": policy}));
+    let Object {
+        collection,
+        name,
+        resource,
+        ..
+    } = &objects[at];
+    let options = json!({"propagationPolicy": policy});
     let path = format!("{collection}/{name}");
     match random.below(3) {
         0 if resource == "pods" => {
@@ -268,8 +267,10 @@ async fn delete(cluster: &mut Cluster, random: &mut Random, objects: &mut [Objec
 
 #[tokio::test]
 async fn each_deletion_is_attributed_to_the_person_who_asked() -> Result<()> {
-    let (seed, mut cluster) = (seed(), Cluster::start().await?);
-    let (mut random, mut completed) = (Random(seed), 0);
+    let seed = seed();
+    let mut cluster = Cluster::start().await?;
+    let mut random = Random(seed);
+    let mut completed = 0;
     cluster
         .must(
             JANITOR,
@@ -333,7 +334,8 @@ async fn each_deletion_is_attributed_to_the_person_who_asked() -> Result<()> {
 
 #[tokio::test]
 async fn an_owner_goes_only_after_its_dependent_of_a_new_kind_is_orphaned_or_deleted() -> Result<()> {
-    let (mut cluster, none) = (Cluster::start().await?, &Value::Null);
+    let mut cluster = Cluster::start().await?;
+    let none = &Value::Null;
     let maps = "/api/v1/namespaces/default/configmaps";
     // The garbage collector may not have started before the first deletion.
     for (number, policy) in ["Orphan", "Foreground", "Orphan"].into_iter().enumerate() {
@@ -376,11 +378,10 @@ async fn an_owner_goes_only_after_its_dependent_of_a_new_kind_is_orphaned_or_del
 
 #[tokio::test]
 async fn people_come_first_and_a_reader_learns_only_of_objects_that_it_may_read() -> Result<()> {
-    let (mut cluster, none) = (Cluster::start().await?, &Value::Null);
-    let (maps, secrets) = (
-        "/api/v1/namespaces/default/configmaps",
-        "/api/v1/namespaces/default/secrets",
-    );
+    let mut cluster = Cluster::start().await?;
+    let none = &Value::Null;
+    let maps = "/api/v1/namespaces/default/configmaps";
+    let secrets = "/api/v1/namespaces/default/secrets";
     let secret = cluster
         .must("zoe", "POST", secrets, &json!({"metadata": {"name": "key"}}))
         .await?;

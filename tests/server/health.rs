@@ -94,7 +94,8 @@ async fn a_backup_fails_on_one_follower(servers: &Servers) -> Result<()> {
 
 /// No client writes, so only a probe can find the faults and their end.
 async fn a_disk_is_slow_and_then_fails(servers: &Servers) -> Result<()> {
-    let (behaviour, mut api) = (servers.path(1, "disk"), servers.all[0].api().await?);
+    let behaviour = servers.path(1, "disk");
+    let mut api = servers.all[0].api().await?;
     for (how, name) in [
         ("slow 250000", "DiskSlow server/s1"),
         ("fail", "DiskFailing server/s1"),
@@ -108,10 +109,8 @@ async fn a_disk_is_slow_and_then_fails(servers: &Servers) -> Result<()> {
 }
 
 async fn a_key_is_deleted_and_another_one_rotated(servers: &Servers) -> Result<()> {
-    let (key, aside) = (
-        servers.all[1].data.join("server/pki/ca.key"),
-        servers.path(1, "ca.key"),
-    );
+    let key = servers.all[1].data.join("server/pki/ca.key");
+    let aside = servers.path(1, "ca.key");
     fs::rename(&key, &aside)?;
     servers.agree("DataFileDamaged server/s1").await?;
     fs::rename(&aside, &key)?;
@@ -146,7 +145,8 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
     // Only this thread and its processes see the disk.
     unshare(CloneFlags::CLONE_NEWNS)?;
     succeed(Command::new("mount").args(["--make-rprivate", "/"]))?;
-    let (disk, folder) = (LoopDisk::make(500)?, tempfile::tempdir()?);
+    let disk = LoopDisk::make(500)?;
+    let folder = tempfile::tempdir()?;
     let mut server = ServerProcess::new(folder.path(), "only");
     server.data = disk.root().join("data");
     server.serve(server.with_flags(&[&LOOPBACK[..], &["--name=s"]].concat())?)?;
@@ -156,7 +156,8 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
     let free = fetched(&mut api).await?["servers"][0]["disks"][0]["freeBytes"]
         .as_u64()
         .context("a size")?;
-    let (large, rest) = (disk.root().join("large"), disk.root().join("rest"));
+    let large = disk.root().join("large");
+    let rest = disk.root().join("rest");
     succeed(
         Command::new("fallocate")
             .arg("-l")

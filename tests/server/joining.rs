@@ -41,7 +41,8 @@ impl TwoHosts {
     }
 
     fn start_with(variables: &[(&str, &Path)]) -> Result<Self> {
-        let (hosts, folder) = (Hosts::make(2)?, tempfile::tempdir()?);
+        let hosts = Hosts::make(2)?;
+        let folder = tempfile::tempdir()?;
         let mut server = ServerProcess::on(&hosts, 0, folder.path(), "data");
         let mut command = server.with_flags(&["--tls-san", "172.31.7.2"])?;
         command.envs(variables.iter().copied());
@@ -141,7 +142,8 @@ impl TwoHosts {
 
     /// Asks for the keys as a joining server does, and returns the status code.
     async fn ask_for_keys(&self, token: &str) -> Result<u16> {
-        let (mut api, mut status) = (self.server.api().await?, StatusCode::SERVICE_UNAVAILABLE);
+        let mut api = self.server.api().await?;
+        let mut status = StatusCode::SERVICE_UNAVAILABLE;
         // A new server answers before it has generated all keys.
         WAIT.until("the server has its keys", async || {
             let request =
@@ -338,11 +340,9 @@ fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
         return Ok(());
     };
     let folder = tempfile::tempdir()?;
-    let (clock, new, on) = (
-        folder.path().join("clock"),
-        folder.path().join("new"),
-        Path::new("1"),
-    );
+    let clock = folder.path().join("clock");
+    let new = folder.path().join("new");
+    let on = Path::new("1");
     let set = |offset| std::fs::write(&new, offset).and_then(|()| std::fs::rename(&new, &clock));
     set("+0")?;
     let cluster = TwoHosts::start_with(&[
@@ -437,7 +437,9 @@ fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
         let output = cluster.join("server", token, &["--no-agent"], &[]);
         output.map(|output| check(what, &output, 8, &["does not accept this token"]))
     };
-    let (expired, revoked, outdated) = (create(&["--ttl", "1ms"])?, create(&[])?, create(&[])?);
+    let expired = create(&["--ttl", "1ms"])?;
+    let revoked = create(&[])?;
+    let outdated = create(&[])?;
     refuses("expired token", &expired)?;
     cluster.administer(&["token", "revoke", &revoked])?;
     refuses("revoked token", &revoked)?;
@@ -465,7 +467,8 @@ fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
         &[],
     );
     second.kill();
-    let (lists, log) = (lists?, second.log());
+    let lists = lists?;
+    let log = second.log();
     ensure!(
         lists.contains("172.31.7.2:6444") && lists.contains("1/1    (for servers)"),
         "{lists}\n{log}"
@@ -499,7 +502,8 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
             )
             .await
     };
-    let (secret, lease) = (read(SECRETS).await?, read(LEASES).await?);
+    let secret = read(SECRETS).await?;
+    let lease = read(LEASES).await?;
     for expected in [200, 200, 401] {
         assert_eq!(cluster.ask_for_keys(&token).await?, expected);
     }

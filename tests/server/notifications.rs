@@ -29,7 +29,8 @@ struct Member {
 
 impl Member {
     fn start(folder: &Path, name: &str, first: Option<&Self>) -> Result<Self> {
-        let (port, peers) = (free_port()?, free_port()?);
+        let port = free_port()?;
+        let peers = free_port()?;
         let mut flags = format!(
             "--bind 127.0.0.1 --advertise-address 127.0.0.1 --name {name} --port {port} --peer-port {peers}"
         );
@@ -90,8 +91,10 @@ struct Receiver {
 
 impl Receiver {
     fn start() -> Result<(Arc<Self>, u16)> {
-        let (listener, receiver) = (TcpListener::bind("127.0.0.1:0")?, Arc::<Self>::default());
-        let (port, serving) = (listener.local_addr()?.port(), receiver.clone());
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let receiver = Arc::<Self>::default();
+        let port = listener.local_addr()?.port();
+        let serving = receiver.clone();
         std::thread::spawn(move || {
             listener
                 .incoming()
@@ -102,7 +105,8 @@ impl Receiver {
     }
 
     fn answer(&self, mut stream: &TcpStream) -> Result<()> {
-        let (mut reader, mut head) = (BufReader::new(stream), String::new());
+        let mut reader = BufReader::new(stream);
+        let mut head = String::new();
         while reader.read_line(&mut head)? > 2 {}
         let length = head
             .lines()
@@ -144,7 +148,8 @@ impl Receiver {
 
 /// The active alerts of Alertmanager.
 fn alerts(port: u16) -> Result<Vec<Value>> {
-    let (mut stream, mut answer) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
+    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    let mut answer = String::new();
     stream.write_all(b"GET /api/v2/alerts HTTP/1.0\r\n\r\n")?;
     stream.read_to_string(&mut answer)?;
     Ok(serde_json::from_str(
@@ -158,7 +163,9 @@ async fn alertmanager_receives_a_failed_backup_and_its_resolution() -> Result<()
         skipped::report!("notifications to Alertmanager ({ALERTMANAGER} is missing)");
         return Ok(());
     }
-    let (folder, port, (behind, hook)) = (tempfile::tempdir()?, free_port()?, Receiver::start()?);
+    let folder = tempfile::tempdir()?;
+    let port = free_port()?;
+    let (behind, hook) = Receiver::start()?;
     let receivers =
         json!([{"name": "hook", "webhook_configs": [{"url": format!("http://127.0.0.1:{hook}/")}]}]);
     let route =
@@ -177,10 +184,8 @@ async fn alertmanager_receives_a_failed_backup_and_its_resolution() -> Result<()
         .arg(format!("--web.listen-address=127.0.0.1:{port}"))
         .current_dir(folder.path());
     let _alertmanager = Process::spawn(&mut command, &folder.path().join("alertmanager.log"))?;
-    let (member, backups) = (
-        Member::start(folder.path(), "only", None)?,
-        folder.path().join("backups"),
-    );
+    let member = Member::start(folder.path(), "only", None)?;
+    let backups = folder.path().join("backups");
     WAIT.block_until("Alertmanager answers", || alerts(port).map(|_| true))?;
 
     ensure!(member.run("notify test")?.1.contains("no receiver is set"));
@@ -229,7 +234,8 @@ async fn alertmanager_receives_a_failed_backup_and_its_resolution() -> Result<()
 
 #[tokio::test]
 async fn three_servers_send_each_finding_once_and_stop_the_heartbeat() -> Result<()> {
-    let (folder, (receiver, port)) = (tempfile::tempdir()?, Receiver::start()?);
+    let folder = tempfile::tempdir()?;
+    let (receiver, port) = Receiver::start()?;
     let mut first = Member::start(folder.path(), "a", None)?;
     let mut second = Member::start(folder.path(), "b", Some(&first))?;
     let mut third = Member::start(folder.path(), "c", Some(&first))?;

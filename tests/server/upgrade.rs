@@ -235,10 +235,8 @@ struct Writes {
 
 impl Writes {
     fn begin(cluster: &Cluster) -> Self {
-        let (acknowledged, stop) = (
-            Arc::<Mutex<BTreeSet<String>>>::default(),
-            Arc::<AtomicBool>::default(),
-        );
+        let acknowledged = Arc::<Mutex<BTreeSet<String>>>::default();
+        let stop = Arc::<AtomicBool>::default();
         let endpoints: Vec<AdminEndpoint> = (0..SERVERS).map(|host| cluster[host].endpoint.clone()).collect();
         let writer = |host| tokio::spawn(write(host, endpoints.clone(), acknowledged.clone(), stop.clone()));
         let writers = (0..SERVERS).map(writer).collect();

@@ -79,7 +79,8 @@ impl DevServer {
     /// Like [`DevServer::of`], for a server that is started several times with this data directory. `folder` gets the files
     /// `kubeconfig` and `log`.
     pub fn with_data(command: Command, data: &Path, folder: &Path, flags: &[&str]) -> Result<Self> {
-        let (kubeconfig, log) = (folder.join("kubeconfig"), folder.join("log"));
+        let kubeconfig = folder.join("kubeconfig");
+        let log = folder.join("log");
         let files = [
             "--data-dir",
             &data.to_string_lossy(),

@@ -119,7 +119,8 @@ impl Drop for LoopDisk {
 
 /// Builds sick.c, the library that makes syncs slow or fail, and returns its path.
 pub fn build_sick_library(folder: &Path) -> Result<PathBuf> {
-    let (source, library) = (folder.join("sick.c"), folder.join("sick.so"));
+    let source = folder.join("sick.c");
+    let library = folder.join("sick.so");
     std::fs::write(&source, include_str!("sick.c"))?;
     run(
         "cc",

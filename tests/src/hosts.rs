@@ -46,7 +46,8 @@ impl Hosts {
         ip(&format!("-n {switch} link add br0 type bridge"))?;
         ip(&format!("-n {switch} link set br0 up"))?;
         for host in 0..count {
-            let (name, port) = (hosts.name(host), format!("p{host}"));
+            let name = hosts.name(host);
+            let port = format!("p{host}");
             ip(&format!("netns add {name}"))?;
             ip(&format!(
                 "-n {switch} link add {port} type veth peer name eth0 netns {name}"
@@ -108,7 +109,8 @@ impl Hosts {
 
     /// Like [`Hosts::connect`], with the path of the namespace.
     pub async fn connect_through(entrance: &Path, address: &str) -> Result<TcpStream> {
-        let (path, address) = (entrance.to_owned(), address.to_owned());
+        let path = entrance.to_owned();
+        let address = address.to_owned();
         // A separate thread, because a thread cannot leave the namespace again.
         let thread = std::thread::spawn(move || -> Result<std::net::TcpStream> {
             setns(std::fs::File::open(&path)?, CloneFlags::CLONE_NEWNET)?;

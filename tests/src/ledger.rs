@@ -93,7 +93,8 @@ impl WriteLedger {
 
     /// Starts the writers. Each writes until its connection breaks or a refusal ends its shift.
     pub fn begin(&mut self, access: &ApiAccess, refusal: RefusalPolicy) -> RunningWriters {
-        let (round, books) = (self.round, std::mem::take(&mut self.books));
+        let round = self.round;
+        let books = std::mem::take(&mut self.books);
         let (counter, acknowledged) = watch::channel(0);
         let start = |(book, number)| {
             let writer = LedgerWriter {

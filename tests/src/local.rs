@@ -93,7 +93,8 @@ impl LocalCluster {
         let name = format!("{purpose}-{}", std::process::id());
         let kubeconfig = data.path().join("kontiki").join(&name).join("kubeconfig");
         // Created first, so that the cluster is also deleted if its start fails.
-        let (published, api_port) = (free_port()?, free_port()?);
+        let published = free_port()?;
+        let api_port = free_port()?;
         let limits = limits.iter().map(ToString::to_string).collect();
         let local = Self {
             name,

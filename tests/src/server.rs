@@ -70,7 +70,8 @@ impl ServerProcess {
     /// Like [`ServerProcess::new`], on a host.
     pub fn on(hosts: &Hosts, host: usize, folder: &Path, name: &str) -> Self {
         let mut server = Self::new(folder, name);
-        (server.address, server.endpoint.network) = (Hosts::address(host), Some(hosts.entrance(host)));
+        server.address = Hosts::address(host);
+        server.endpoint.network = Some(hosts.entrance(host));
         server
     }
 
@@ -233,7 +234,8 @@ impl AdminEndpoint {
 
 impl Cluster {
     pub fn make(count: usize) -> Result<Self> {
-        let (hosts, folder) = (Hosts::make(count)?, tempfile::tempdir()?);
+        let hosts = Hosts::make(count)?;
+        let folder = tempfile::tempdir()?;
         let server = |host| ServerProcess::on(&hosts, host, folder.path(), &format!("server-{host}"));
         Ok(Self {
             servers: (0..count).map(server).collect(),

@@ -95,11 +95,9 @@ impl Story {
         let (name, title) = field(0).expect("the first line is `# name: title`");
         let (key, on) = field(1).expect("the second line is `# on: dev|node`");
         assert_eq!(key.trim(), "on", "the second line is `# on: dev|node`");
-        let (name, title, on) = (
-            name.trim().to_owned(),
-            title.trim().to_owned(),
-            on.trim().to_owned(),
-        );
+        let name = name.trim().to_owned();
+        let title = title.trim().to_owned();
+        let on = on.trim().to_owned();
         let steps = steps(text.lines().skip(header.len()));
         Self {
             name,
@@ -246,12 +244,14 @@ impl Shell<'_> {
 
     /// Repeats a command until its output no longer changes.
     fn settled(&self, command: &str) -> String {
-        let (mut shown, mut since) = (self.run(command), Instant::now());
+        let mut shown = self.run(command);
+        let mut since = Instant::now();
         // After a timeout, the last output is taken.
         let _ = SETTLE.block_until(command, || {
             let seen = self.run(command);
             if seen != shown {
-                (shown, since) = (seen, Instant::now());
+                shown = seen;
+                since = Instant::now();
             }
             Ok(since.elapsed() >= SETTLED)
         });

@@ -119,10 +119,8 @@ impl UpstreamControlPlane {
     }
 
     fn start_etcd(&mut self, binaries: &Path, client: u16, peer: u16) -> Result<()> {
-        let (client, peer) = (
-            format!("http://127.0.0.1:{client}"),
-            format!("http://127.0.0.1:{peer}"),
-        );
+        let client = format!("http://127.0.0.1:{client}");
+        let peer = format!("http://127.0.0.1:{peer}");
         let arguments = [
             format!("--data-dir={}", self.path("etcd")),
             format!("--listen-client-urls={client}"),

@@ -109,7 +109,8 @@ mod tests {
                 .ok()
                 .map(|pause| pause.map(|pause| pause.as_millis()))
         };
-        let (wait, error) = (Wait::seconds(10), || Err(anyhow::anyhow!("refused")));
+        let wait = Wait::seconds(10);
+        let error = || Err(anyhow::anyhow!("refused"));
         assert_eq!(check(wait, Ok(true), 11_000, 0), Some(None));
         assert_eq!(check(wait, Ok(false), 0, 0), Some(Some(20)));
         assert_eq!(check(wait, error(), 800, 0), Some(Some(100)));

@@ -9,7 +9,8 @@ const SOURCES: [&str; 6] = ["feed", "issue", "record", "mention", "audit-2019", 
 #[test]
 fn advisories_name_a_test_or_a_reason() {
     let text = read(&root().join("tests/tidy/advisories.tsv"));
-    let (mut known, mut wrong) = (BTreeSet::new(), Vec::new());
+    let mut known = BTreeSet::new();
+    let mut wrong = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let row: Vec<&str> = line.split('\t').collect();
         let result = if known.insert(row[0]) {

@@ -55,10 +55,8 @@ fn documents_name_commands_and_flags_of_kontiki_that_exist() {
 fn documents_name_verbs_and_stages_that_exist() {
     let verbs = cases(&read(&root().join("x")), "\"${1:-help}\"");
     // The names of earlier releases work too, but the documents use the present ones.
-    let (table, name) = (
-        read(&root().join("tests/runner/stages.py")),
-        expression(r"(?:Stage|Part)\(\s*'([\w-]+)'"),
-    );
+    let table = read(&root().join("tests/runner/stages.py"));
+    let name = expression(r"(?:Stage|Part)\(\s*'([\w-]+)'");
     let names = name.captures_iter(&table).map(|found| found.extract::<1>().1[0]);
     let stages = Vec::from_iter(names.chain(["system", "full", "changed"]).map(str::to_owned));
     assert!(verbs.contains(&"lint".to_owned()), "{verbs:?}");

@@ -22,10 +22,13 @@ const ANY: &str = "*";
 
 #[test]
 fn string_paths_name_fields_of_the_api() {
-    let (schema, syntax) = (Schema::read(), Syntax::new());
+    let schema = Schema::read();
+    let syntax = Syntax::new();
     let table = read(&root().join("tests/tidy/field_paths.tsv"));
     let exceptions: Vec<Regex> = table.lines().skip(1).map(exception).collect();
-    let (mut wrong, mut used, mut checked) = (Vec::new(), BTreeSet::new(), 0);
+    let mut wrong = Vec::new();
+    let mut used = BTreeSet::new();
+    let mut checked = 0;
     for file in rust_files() {
         for (number, line) in product_lines(&file) {
             for literal in syntax.literals(&line) {
@@ -59,7 +62,8 @@ fn string_paths_name_fields_of_the_api() {
 
 #[test]
 fn finds_misspelt_paths() {
-    let (schema, syntax) = (Schema::read(), Syntax::new());
+    let schema = Schema::read();
+    let syntax = Syntax::new();
     let check = |literal: &str, expected: Option<bool>| {
         let line = format!("at(pod, \"{literal}\") // \"spec.comment\"");
         let results: Vec<bool> = syntax

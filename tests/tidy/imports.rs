@@ -291,7 +291,8 @@ fn resolve(
             _ => {
                 let module = modules.get(&here)?;
                 let child = [&here[..], std::slice::from_ref(name)].concat();
-                let (is_child, is_item) = (modules.contains_key(&child), module.items.contains_key(name));
+                let is_child = modules.contains_key(&child);
+                let is_item = module.items.contains_key(name);
                 let import = module.imports.iter().find(|(alias, target)| {
                     alias == name && (target[0] != *name || (is_child && target.len() > 1))
                 });
@@ -373,7 +374,8 @@ fn item_name(keyword: &str, body: &str) -> Option<String> {
         "use" => None,
         "mod" if !body.contains('{') => None,
         "impl" => {
-            let (mut outside, mut depth) = (String::new(), 0);
+            let mut outside = String::new();
+            let mut depth = 0;
             for letter in head.replace("->", "").chars() {
                 depth += i32::from(letter == '<') - i32::from(letter == '>');
                 outside.push(if depth == 0 { letter } else { ' ' });
@@ -393,7 +395,8 @@ fn is_in_name(letter: char) -> bool {
 
 /// Reads one tree of names up to the character after it, which is returned.
 fn import<'a>(rest: &mut Iter<'_, &'a str>, above: &[String], found: &mut Vec<(String, Names)>) -> &'a str {
-    let (mut path, mut alias) = (above.to_vec(), None);
+    let mut path = above.to_vec();
+    let mut alias = None;
     while let Some(&token) = rest.next() {
         match token {
             "::" | "*" => {}

@@ -10,7 +10,8 @@ use crate::{read, root};
 fn the_reference_has_the_figures_of_the_constants() {
     let path = root().join("docs/reference/limits.md");
     let figure = Regex::new(r"\d+(?:[,.]\d+)*( [KMG]iB)?").expect("a valid expression");
-    let (mut page, mut wrong) = (read(&path), Vec::new());
+    let mut page = read(&path);
+    let mut wrong = Vec::new();
     for row in read(&root().join("tests/tidy/limits.tsv"))
         .lines()
         .filter(|row| !row.starts_with('#'))
@@ -22,7 +23,8 @@ fn the_reference_has_the_figures_of_the_constants() {
             .unwrap_or_else(|| panic!("the page has no row `{what}`"))
             + head.len();
         let cell = start..start + page[start..].find(" | ").expect("a third cell");
-        let (present, mut values) = (&page[cell.clone()], values(sources).into_iter());
+        let present = &page[cell.clone()];
+        let mut values = values(sources).into_iter();
         assert_eq!(
             figure.find_iter(present).count(),
             values.len(),
@@ -50,7 +52,8 @@ fn the_reference_has_the_figures_of_the_constants() {
 }
 
 fn values(sources: &str) -> Vec<Option<u64>> {
-    let (mut file, mut values) = ("", Vec::new());
+    let mut file = "";
+    let mut values = Vec::new();
     for source in sources.split(' ') {
         let name;
         (file, name) = source.split_once(':').unwrap_or((file, source));

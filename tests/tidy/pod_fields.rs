@@ -73,7 +73,9 @@ fn rows() -> BTreeMap<String, Row> {
 
 /// The fields below the root, without those below a refused or missing field.
 fn reachable(schema: &Schema, rows: &BTreeMap<String, Row>) -> BTreeSet<String> {
-    let (mut open, mut known, mut found) = (vec![ROOT.to_owned()], BTreeSet::new(), BTreeSet::new());
+    let mut open = vec![ROOT.to_owned()];
+    let mut known = BTreeSet::new();
+    let mut found = BTreeSet::new();
     while let Some(owner) = open.pop() {
         if !known.insert(owner.clone()) {
             continue;
@@ -104,7 +106,8 @@ fn mentions(text: &str, field: &str) -> bool {
 
 #[test]
 fn every_field_of_a_pod_is_acted_on_refused_or_listed() {
-    let (schema, rows) = (schema(), rows());
+    let schema = schema();
+    let rows = rows();
     let fields = reachable(&schema, &rows);
     assert!(fields.len() > 300, "the schema was read");
     let mut wrong: Vec<String> = Vec::new();

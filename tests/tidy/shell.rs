@@ -209,7 +209,8 @@ fn is_used(before: &str, after: &str) -> bool {
 
 /// The lines of a file that may contain shell code, with their numbers. A line that continues another is joined to it.
 fn shell_lines(name: &str, text: &str) -> Vec<(usize, String)> {
-    let (mut lines, mut is_in_block) = (Vec::<(usize, String)>::new(), false);
+    let mut lines = Vec::<(usize, String)>::new();
+    let mut is_in_block = false;
     for (index, line) in text.lines().map(str::trim).enumerate() {
         if let Some(language) = line.strip_prefix("```") {
             is_in_block = language == "sh";

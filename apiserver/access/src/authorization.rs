@@ -68,14 +68,17 @@ pub fn authorizers(tree: &Tree) -> Result<AuthorizerSettings, ConfigurationError
     values::keys::check(tree, SHAPE).map_err(ConfigurationError::Shape)?;
     let read = AuthorizationConfiguration::deserialize(tree);
     let configuration = read.map_err(|error| ConfigurationError::Shape(error.to_string()))?;
-    let (mut modes, mut webhooks, mut errors) = (Vec::new(), Vec::new(), Vec::new());
+    let mut modes = Vec::new();
+    let mut webhooks = Vec::new();
+    let mut errors = Vec::new();
     if configuration.authorizers.is_empty() {
         errors.push(required(
             "authorizers",
             "at least one authorization mode must be defined",
         ));
     }
-    let (mut types, mut names) = (BTreeSet::new(), BTreeSet::new());
+    let mut types = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for (at, authorizer) in configuration.authorizers.iter().enumerate() {
         let path = format!("authorizers[{at}]");
         match mode(authorizer, &format!("{path}.type"), &mut types) {

@@ -97,7 +97,8 @@ impl<'a> AuthorizerChain<'a> {
         attributes: &RequestAttributes,
         is_asked: impl Fn(AuthorizationMode) -> bool,
     ) -> AuthorizationDecision {
-        let (mut reasons, mut errors) = (Vec::new(), Vec::new());
+        let mut reasons = Vec::new();
+        let mut errors = Vec::new();
         for mode in self.modes.iter().filter(|mode| is_asked(**mode)) {
             let decision = self.ask(*mode, user, attributes);
             if decision.is_allowed() || decision.is_denied() {

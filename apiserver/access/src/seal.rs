@@ -210,7 +210,8 @@ impl Keyring {
             .iter()
             .position(|byte| *byte == b':')
             .ok_or(SealError::NotSealed)?;
-        let (id, rest) = (&rest[..colon], &rest[colon + 1..]);
+        let id = &rest[..colon];
+        let rest = &rest[colon + 1..];
         let id = std::str::from_utf8(id).map_err(|_| SealError::NotSealed)?;
         let (nonce, sealed) = rest
             .split_first_chunk::<NONCE_LEN>()
@@ -234,7 +235,8 @@ impl Keyring {
 }
 
 fn new_key(random: &mut dyn SecureRandom) -> EncryptionKey {
-    let (mut id, mut secret) = ([0; 8], [0; KEY_LEN]);
+    let mut id = [0; 8];
+    let mut secret = [0; KEY_LEN];
     random.fill(&mut id);
     random.fill(&mut secret);
     EncryptionKey::new(hex(&id), secret)

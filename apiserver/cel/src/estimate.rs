@@ -131,7 +131,8 @@ impl<'c> CostEstimator<'c> {
                 self.push(name, value);
                 let cost = cost.saturating_add(self.cost(body));
                 // The size of the result is known only while the variable is.
-                let (size, elements) = (self.size(body), self.elements(body));
+                let size = self.size(body);
+                let elements = self.elements(body);
                 self.locals.pop();
                 self.sizes.extend(size.map(|size| (expr.id, size)));
                 self.elements.extend(elements.map(|elements| (expr.id, elements)));
@@ -145,7 +146,9 @@ impl<'c> CostEstimator<'c> {
     }
 
     fn push(&mut self, name: &'c str, value: &'c Expr) {
-        let (path, size, elements) = (self.path(value), self.size(value), self.elements(value));
+        let path = self.path(value);
+        let size = self.size(value);
+        let elements = self.elements(value);
         self.locals.push(LocalEstimate {
             name,
             path,
@@ -233,7 +236,8 @@ impl<'c> CostEstimator<'c> {
         };
         if let ("dyn", [argument]) = (function.as_str(), &arguments[..]) {
             let cost = self.cost(argument);
-            let (size, elements) = (self.size(argument), self.elements(argument));
+            let size = self.size(argument);
+            let elements = self.elements(argument);
             self.sizes.extend(size.map(|size| (expr.id, size)));
             self.elements.extend(elements.map(|elements| (expr.id, elements)));
             return cost.saturating_add(1);
@@ -307,7 +311,8 @@ impl<'c> CostEstimator<'c> {
     ) -> CallEstimate {
         let known =
             |part: Option<&OperandEstimate>| part.and_then(|part| part.size).unwrap_or(SizeEstimate::UNKNOWN);
-        let (first, second) = (known(parts.first()), known(parts.get(1)));
+        let first = known(parts.first());
+        let second = known(parts.get(1));
         match overload {
             "string_format" => CallEstimate::of(known(target).cost(CHARACTER)),
             "string_to_bytes" => {
@@ -390,10 +395,8 @@ impl<'c> CostEstimator<'c> {
             size,
             elements: None,
         };
-        let (keys, values) = (
-            elements.map(|elements| elements.key),
-            elements.map(|elements| elements.value),
-        );
+        let keys = elements.map(|elements| elements.key);
+        let values = elements.map(|elements| elements.value);
         match &fold.second {
             Some(second) => {
                 self.locals.push(local(

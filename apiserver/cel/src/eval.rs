@@ -60,7 +60,8 @@ impl<'p, 'a> Interpreter<'p, 'a> {
     }
 
     pub(crate) fn run(&mut self) -> EvalResult<'a> {
-        let (plan, reading) = (self.plan, ReadCounter::start(self.limit));
+        let plan = self.plan;
+        let reading = ReadCounter::start(self.limit);
         let outcome = self.eval(&plan.root);
         self.cost = self.cost.max(reading.cost());
         reading::values(0).and(outcome)

@@ -44,7 +44,11 @@ fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         let mut cells = line.split('\t');
         let mut cell = || cells.next().unwrap_or_default();
-        let (name, id, style, parameters, result) = (cell(), cell(), cell(), cell(), cell());
+        let name = cell();
+        let id = cell();
+        let style = cell();
+        let parameters = cell();
+        let result = cell();
         let mut letters = Vec::new();
         let parameters = parameters
             .split("; ")

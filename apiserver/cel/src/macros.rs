@@ -115,11 +115,13 @@ impl ExprParser<'_> {
         } else {
             initial = self.node(place, literal(Literal::Int(0)));
             condition = self.node(place, literal(Literal::Bool(true)));
-            let (so_far, one) = (self.result(place), self.node(place, literal(Literal::Int(1))));
+            let so_far = self.result(place);
+            let one = self.node(place, literal(Literal::Int(1)));
             let sum = self.call(place, operators::ADD, vec![so_far, one]);
             let so_far = self.result(place);
             step = self.call(place, operators::CONDITIONAL, vec![predicate, sum, so_far]);
-            let (so_far, one) = (self.result(place), self.node(place, literal(Literal::Int(1))));
+            let so_far = self.result(place);
+            let one = self.node(place, literal(Literal::Int(1)));
             result = self.call(place, operators::EQUALS, vec![so_far, one]);
         }
         let fold = Comprehension {
@@ -182,10 +184,8 @@ impl ExprParser<'_> {
 
     /// Expands `cel.bind`.
     fn binding(&mut self, place: u32, mut arguments: Vec<Expr>) -> Result<Expr, ParseAborted> {
-        let (body, value) = (
-            arguments.pop().ok_or(ParseAborted)?,
-            arguments.pop().ok_or(ParseAborted)?,
-        );
+        let body = arguments.pop().ok_or(ParseAborted)?;
+        let value = arguments.pop().ok_or(ParseAborted)?;
         let Some((name, _)) =
             self.variables(&arguments, "cel.bind() variable names must be simple identifiers")
         else {
@@ -227,7 +227,8 @@ impl ExprParser<'_> {
                 },
             )
         };
-        let (has_value, value) = (member("hasValue", target), member("value", copy));
+        let has_value = member("hasValue", target);
+        let value = member("value", copy);
         let bind = ExprKind::Bind {
             name,
             value: Box::new(value),

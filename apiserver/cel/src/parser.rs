@@ -548,7 +548,8 @@ impl ExprParser<'_> {
 
     /// Creates a node that does not count as nested.
     pub(crate) fn node(&mut self, place: u32, kind: ExprKind) -> Expr {
-        let (mut depth, mut height) = (0, 0);
+        let mut depth = 0;
+        let mut height = 0;
         let expr = Expr {
             id: self.number(place),
             depth,

@@ -174,7 +174,8 @@ fn programs_are_shared_between_threads() {
         .unwrap();
     std::thread::scope(|scope| {
         for number in 0..4 {
-            let (program, schema) = (&program, &schema);
+            let program = &program;
+            let schema = &schema;
             scope.spawn(move || {
                 let object = json!({"n": number});
                 let variables = Variables::new().with("self", CelValue::typed(&object, schema).unwrap());

@@ -27,7 +27,9 @@ fn expressions_have_the_outcomes_of_upstream() {
         String::new(),
         Fixture::new(&json!({"schema": {"type": "object"}})),
     )]);
-    let (mut wrong, mut total, mut different) = (Vec::new(), 0, Vec::new());
+    let mut wrong = Vec::new();
+    let mut total = 0;
+    let mut different = Vec::new();
     for line in VECTORS.lines().filter(|line| !line.starts_with('#')) {
         let vector: Tree = serde_json::from_str(line).expect("a well-formed vector");
         let fixture = vector["fixture"].as_str().unwrap_or_default().to_owned();

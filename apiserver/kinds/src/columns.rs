@@ -158,7 +158,8 @@ fn nanoseconds(number: i128) -> i64 {
 /// A duration in two or three significant figures, as kubectl prints ages.
 pub(crate) fn human_duration(nanoseconds: i64) -> String {
     let seconds = nanoseconds / 1_000_000_000;
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     match seconds {
         ..-1 => "<invalid>".to_owned(),
         -1 => "0s".to_owned(),

@@ -27,7 +27,8 @@ const REASON_EXAMPLES: [&str; 5] = [
 /// Validates the conditions of `status`.
 pub(crate) fn validate(status: &Value, path: &FieldPath) -> FieldErrors {
     let conditions = list_at(status, "conditions");
-    let (mut errors, mut seen) = (FieldErrors::new(), BTreeSet::new());
+    let mut errors = FieldErrors::new();
+    let mut seen = BTreeSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let path = path.index(index);
         let ty = str_at(condition, "type");

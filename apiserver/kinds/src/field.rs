@@ -384,10 +384,8 @@ mod tests {
 
     #[test]
     fn a_summary_joins_errors_and_drops_repeated_ones() {
-        let (a, b) = (
-            required(&FieldPath::new("a"), ""),
-            required(&FieldPath::new("b"), ""),
-        );
+        let a = required(&FieldPath::new("a"), "");
+        let b = required(&FieldPath::new("b"), "");
         assert_eq!(summary(std::slice::from_ref(&a)), "a: Required value");
         assert_eq!(
             summary(&[a.clone(), b, a]),

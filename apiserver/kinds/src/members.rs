@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn seen_answers_like_a_set() {
-        let (mut seen, mut model) = (SeenSet::new(), BTreeSet::new());
+        let mut seen = SeenSet::new();
+        let mut model = BTreeSet::new();
         for value in (0..200u32).map(|number| number * number % 31) {
             assert_eq!(seen.insert(value), model.insert(value), "{value}");
         }

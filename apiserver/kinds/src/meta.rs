@@ -112,7 +112,8 @@ pub(crate) fn validate_plain(obj: &Value, namespaced: bool, name_rule: NameRule)
 /// Like [`validate_plain`], for metadata at another path.
 pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: NameRule) -> FieldErrors {
     let meta = at(obj, path).unwrap_or(&Value::Null);
-    let (has, path) = (ObjectMeta::of(meta), FieldPath::new(path));
+    let has = ObjectMeta::of(meta);
+    let path = FieldPath::new(path);
     let mut errors = validate_names(&has, &path, name_rule);
     errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
     errors.extend(only_if(!valid::is_accepted(meta), || {
@@ -154,7 +155,8 @@ fn validate_labels_and_owners(has: &ObjectMeta<'_>, path: &FieldPath) -> FieldEr
 
 fn validate_names(has: &ObjectMeta<'_>, path: &FieldPath, name_rule: NameRule) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    let (name, generate_name) = (has.name.text(), has.generate_name.text());
+    let name = has.name.text();
+    let generate_name = has.generate_name.text();
     if !generate_name.is_empty() {
         let at = path.child("generateName");
         errors.extend(field::invalid_each(
@@ -209,7 +211,8 @@ pub(crate) fn validate_annotations(meta: &Value, path: &FieldPath) -> FieldError
 }
 
 fn annotation_errors(annotations: Option<&Map>, path: &FieldPath) -> FieldErrors {
-    let (mut errors, mut bytes) = (FieldErrors::new(), 0);
+    let mut errors = FieldErrors::new();
+    let mut bytes = 0;
     let Some(annotations) = annotations else {
         return errors;
     };
@@ -239,7 +242,8 @@ fn validate_owners(owners: &[Value], path: &FieldPath) -> FieldErrors {
         if !has.controller.is_true() {
             continue;
         }
-        let (kind, name) = (has.kind.text(), has.name.text());
+        let kind = has.kind.text();
+        let name = has.name.text();
         match controller {
             _ if errors.is_full() => break,
             Some((first_kind, first)) => {
@@ -301,7 +305,9 @@ fn print_owners(owners: &[Value]) -> BadValue {
 }
 
 fn validate_finalizers(finalizers: OptionalValue<'_>, path: &FieldPath) -> FieldErrors {
-    let (mut errors, mut orphans, mut waits) = (FieldErrors::new(), false, false);
+    let mut errors = FieldErrors::new();
+    let mut orphans = false;
+    let mut waits = false;
     for finalizer in finalizers.items().iter().filter_map(Value::as_str) {
         errors.extend(validate_label_name(finalizer, path));
         orphans |= finalizer == ORPHAN;
@@ -383,7 +389,8 @@ fn without_repeated_owners(obj: &mut Value, when: &str) -> Option<String> {
     if owners.len() < 2 {
         return None;
     }
-    let (mut kept, mut seen) = (Vec::with_capacity(owners.len()), BTreeSet::new());
+    let mut kept = Vec::with_capacity(owners.len());
+    let mut seen = BTreeSet::new();
     let mut repeated: Vec<&str> = Vec::new();
     for owner in owners {
         if !seen.insert(owner.to_string()) {
@@ -405,9 +412,11 @@ fn without_repeated_owners(obj: &mut Value, when: &str) -> Option<String> {
 
 /// Validates replacing the metadata of `old` by that of `new`.
 pub fn validate_update(new: &Value, old: &Value) -> FieldErrors {
-    let (new, old) = (&new["metadata"], &old["metadata"]);
+    let new = &new["metadata"];
+    let old = &old["metadata"];
     only_if(!valid::is_accepted_update(new, old), || {
-        let (has, path) = (ObjectMeta::of(new), FieldPath::new("metadata"));
+        let has = ObjectMeta::of(new);
+        let path = FieldPath::new("metadata");
         let mut errors = validate_changes(&has, &ObjectMeta::of(old), &path);
         errors.extend(validate_labels_and_owners(&has, &path));
         errors.extend(validate_managed_fields(
@@ -425,7 +434,8 @@ pub(crate) fn validate_plain_update(
     namespaced: bool,
     name_rule: NameRule,
 ) -> FieldErrors {
-    let (has, path) = (ObjectMeta::of(&new["metadata"]), FieldPath::new("metadata"));
+    let has = ObjectMeta::of(&new["metadata"]);
+    let path = FieldPath::new("metadata");
     let mut errors = validate_names(&has, &path, name_rule);
     errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
     errors.extend(validate_content(&has, &path));

@@ -201,7 +201,9 @@ pub(crate) fn cidr_warnings(path: &FieldPath, value: &str) -> Vec<String> {
     let Some(range) = parse_sloppy(value) else {
         return Vec::new();
     };
-    let (ip, network, length) = (range.addr(), range.network(), range.prefix_len());
+    let ip = range.addr();
+    let network = range.network();
+    let length = range.prefix_len();
     let mut warnings = Vec::new();
     if network != ip {
         let bits = range.max_prefix_len();

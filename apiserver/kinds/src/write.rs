@@ -47,9 +47,8 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: FeatureGates, obj: &mut Va
 /// Validates a new object. The rules for the names of all kinds are checked only when the strategy finds no
 /// error.
 pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> FieldErrors {
-    let (resource, validate) = (strategy.resource(), || {
-        compiling(strategy, || strategy.validate(obj))
-    });
+    let resource = strategy.resource();
+    let validate = || compiling(strategy, || strategy.validate(obj));
     if !resource.is_stored() {
         return validate();
     }
@@ -76,7 +75,8 @@ pub fn prepare_update(
     gates.apply(strategy.resource(), new, Some(old));
     strategy.prepare_update(sub, new, old);
 
-    let (has, had) = (ObjectMeta::of(&new["metadata"]), ObjectMeta::of(&old["metadata"]));
+    let has = ObjectMeta::of(&new["metadata"]);
+    let had = ObjectMeta::of(&old["metadata"]);
     let restored = [
         ("metadata.uid", has.uid.text().is_empty()),
         ("metadata.resourceVersion", has.resource_version.text().is_empty()),

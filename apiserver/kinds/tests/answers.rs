@@ -168,7 +168,8 @@ fn check_answer(strategy: &dyn Strategy, object: &Value, answer: &Value) -> Resu
         }
         object
     };
-    let (ours, upstream) = (strip(object), strip(answer));
+    let ours = strip(object);
+    let upstream = strip(answer);
     if matches(&ours, &upstream) {
         Ok(())
     } else {

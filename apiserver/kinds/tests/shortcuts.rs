@@ -28,7 +28,8 @@ const PLACES: [&str; 7] = [
 #[test]
 fn a_pod_with_any_recorded_field_gets_the_answer_of_all_rules() {
     let pods = kinds::strategy("", "v1", "pods").expect("pods are served");
-    let (members, mut seed) = (recorded_members(), 61u64);
+    let members = recorded_members();
+    let mut seed = 61u64;
     let mut random = |bound: usize| {
         seed = seed
             .wrapping_mul(6_364_136_223_846_793_005)
@@ -36,7 +37,8 @@ fn a_pod_with_any_recorded_field_gets_the_answer_of_all_rules() {
         (seed >> 33) as usize % bound
     };
     let old = created(pods, plain_pod());
-    let (mut refused, mut warned) = (0, 0);
+    let mut refused = 0;
+    let mut warned = 0;
     let rounds = if std::env::var_os("KONTIKI_FULL").is_some() {
         100
     } else {
@@ -142,7 +144,8 @@ fn a_status_update_needs_no_defaults_of_the_spec() {
         let names = tree::strings_at(&case, "resource");
         let strategy = kinds::strategy(names[0], names[1], names[2]).expect("a recorded kind");
         let old = json!({"metadata": {"name": "a"}, "spec": {}});
-        let (mut all, mut few) = (case["object"].clone(), case["object"].clone());
+        let mut all = case["object"].clone();
+        let mut few = case["object"].clone();
         strategy.default(&mut all);
         strategy.default_status(&mut few);
         for new in [&mut all, &mut few] {
@@ -207,10 +210,8 @@ fn created(strategy: &dyn Strategy, mut object: Value) -> Value {
 
 /// A strategy that is called directly has no note about accepted metadata.
 fn check_create(strategy: &dyn Strategy, object: &Value) -> Vec<FieldError> {
-    let (errors, own) = (
-        write::validate_create(strategy, object),
-        strategy.validate(object),
-    );
+    let errors = write::validate_create(strategy, object);
+    let own = strategy.validate(object);
     assert!(own.is_empty() || errors == own, "{object}");
     errors.to_vec()
 }

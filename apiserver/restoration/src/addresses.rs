@@ -79,10 +79,8 @@ impl RestorationPlanner<'_> {
         draft: &mut ObjectDraft<'_>,
         earlier: &Value,
     ) -> Result<(), RestorationRefusal> {
-        let (key, own) = (
-            draft.key,
-            draft.present.as_ref().map(held).unwrap_or_default().addresses,
-        );
+        let key = draft.key;
+        let own = draft.present.as_ref().map(held).unwrap_or_default().addresses;
         let mut addresses = held(&draft.object).addresses;
         if let Some(present) = draft
             .present
@@ -103,7 +101,8 @@ impl RestorationPlanner<'_> {
                 return Ok(());
             }
         }
-        let (ranges, before) = (self.ranges(), addresses.clone());
+        let ranges = self.ranges();
+        let before = addresses.clone();
         for address in addresses.iter_mut().filter(|address| !own.contains(address)) {
             let holder =
                 holder_of_address(self.request.now, address).filter(|holder| self.holds_on(holder, key));
@@ -154,10 +153,8 @@ impl RestorationPlanner<'_> {
         draft: &mut ObjectDraft<'_>,
         earlier: &Value,
     ) -> Result<(), RestorationRefusal> {
-        let (key, own) = (
-            draft.key,
-            draft.present.as_ref().map(held).unwrap_or_default().ports,
-        );
+        let key = draft.key;
+        let own = draft.present.as_ref().map(held).unwrap_or_default().ports;
         let RestorationRequest {
             now,
             then,
@@ -226,7 +223,8 @@ impl RestorationPlanner<'_> {
 
     /// The load balancer serves the older of two Services first, so a restored one would take the address of a running one.
     fn release_balancer(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
-        let (key, now) = (draft.key, self.request.now);
+        let key = draft.key;
+        let now = self.request.now;
         let addresses = Vec::from_iter(balanced(earlier));
         if draft.is_continued || addresses.is_empty() {
             return;

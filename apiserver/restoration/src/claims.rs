@@ -67,10 +67,8 @@ impl RestorationPlanner<'_> {
         let Some((name, ordinal)) = key.name.rsplit_once('-').filter(|_| &*key.resource == PODS) else {
             return Ok(());
         };
-        let (owner, ordinal) = (
-            Key::new(STATEFUL_SETS, key.namespace.clone(), name),
-            ordinal.parse::<u64>().ok(),
-        );
+        let owner = Key::new(STATEFUL_SETS, key.namespace.clone(), name);
+        let ordinal = ordinal.parse::<u64>().ok();
         let deletes = self.after(&owner).zip(ordinal).is_some_and(|(set, ordinal)| {
             has_claims(&owner, &set)
                 && str_at(&set, WHEN_SCALED) == "Delete"
@@ -94,7 +92,8 @@ impl RestorationPlanner<'_> {
         {
             return;
         }
-        let (kept, prefix) = (ordinals(&draft.object), format!("{}-", key.name));
+        let kept = ordinals(&draft.object);
+        let prefix = format!("{}-", key.name);
         let has_surplus = self.request.now.objects(PODS, Some(&key.namespace)).any(|pod| {
             let ordinal = pod
                 .key
@@ -132,7 +131,8 @@ fn has_claims(key: &Key, set: &Value) -> bool {
 
 /// Pods of an unfinished scale-down count too.
 fn loses_pods(present: &Value, earlier: &Value) -> bool {
-    let (mut own, kept) = (ordinals(present), ordinals(earlier));
+    let mut own = ordinals(present);
+    let kept = ordinals(earlier);
     own.end = own
         .end
         .max(own.start + present["status"]["replicas"].as_u64().unwrap_or(0));

@@ -117,7 +117,8 @@ pub fn revived(then: StateAtRevision<'_>, later: StateAtRevision<'_>) -> Vec<Res
         resources.flat_map(|resource| then.objects(resource, None).chain(later.objects(resource, None)));
     let keys: BTreeSet<&Key> = objects.map(|object| &object.key).collect();
     let warning = |key: &Key| {
-        let (restored, last) = (then.get(key), later.get(key));
+        let restored = then.get(key);
+        let last = later.get(key);
         let text = match &restored {
             _ if permissions::concerns(&key.resource) => {
                 permissions::loosening(&key.resource, restored.as_ref(), last.as_ref())?

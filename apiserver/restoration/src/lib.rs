@@ -253,7 +253,8 @@ impl RestorationPlanner<'_> {
 
     /// The step that brings back an object that was not selected.
     fn retrieval(&self, key: &Key) -> String {
-        let (RestorationRequest { way, then, .. }, arguments) = (self.request, state::arguments(key));
+        let RestorationRequest { way, then, .. } = self.request;
+        let arguments = state::arguments(key);
         match way {
             RestoreMode::Restore if then.has(key) && !self.request.keys.contains(key) => {
                 format!(

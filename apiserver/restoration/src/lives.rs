@@ -164,7 +164,8 @@ impl RestorationPlanner<'_> {
     }
 
     pub(crate) fn draft<'k>(&mut self, key: &'k Key, earlier: &Value) -> ObjectDraft<'k> {
-        let (RestorationRequest { now, then, way, .. }, resource) = (self.request, &*key.resource);
+        let RestorationRequest { now, then, way, .. } = self.request;
+        let resource = &*key.resource;
         let present = now.get(key);
         let is_continued = present.is_some() && !self.goes(key);
         let mut object = earlier.clone();

@@ -14,8 +14,8 @@ const REFERENCES: &str = "metadata.ownerReferences";
 impl RestorationPlanner<'_> {
     /// The owner that a reference names, if it exists once the plan is written.
     pub(crate) fn living_owner(&mut self, reference: &Value, namespace: &str) -> Option<Key> {
-        let (key, RestorationRequest { now, then, way, .. }) =
-            (self.owner_key(reference, namespace)?, self.request);
+        let key = self.owner_key(reference, namespace)?;
+        let RestorationRequest { now, then, way, .. } = self.request;
         let uid = reference["uid"].as_str();
         let lives = match self.uid_after(&key) {
             None => false,
@@ -47,7 +47,8 @@ impl RestorationPlanner<'_> {
             .present
             .as_ref()
             .map_or(&[][..], |present| list_at(present, REFERENCES));
-        let (mut kept, mut gone) = (Vec::<Value>::new(), Vec::new());
+        let mut kept = Vec::<Value>::new();
+        let mut gone = Vec::new();
         for reference in list_at(earlier, REFERENCES) {
             // An owner that has replaced the earlier one may have adopted the object.
             let is_successor =
@@ -80,7 +81,8 @@ impl RestorationPlanner<'_> {
             set(&mut draft.object, REFERENCES, kept);
         }
         if let Some(owner) = controller(&draft.object).filter(|_| self.is_named(key)) {
-            let (kind, name) = (str_at(owner, "kind"), str_at(owner, "name"));
+            let kind = str_at(owner, "kind");
+            let name = str_at(owner, "name");
             let text = format!(
                 "has the controller {kind} {name}, which may change, replace or delete it at once; consider bringing that back instead"
             );
@@ -206,7 +208,8 @@ impl RestorationPlanner<'_> {
     }
 
     fn custom_kind(&mut self, api_version: &str, kind: &str) -> OwnerKind {
-        let (now, (group, version)) = (self.request.now, api_version.split_once('/').unwrap_or_default());
+        let now = self.request.now;
+        let (group, version) = api_version.split_once('/').unwrap_or_default();
         let is_in_group = |key: &&Key| key.name.split_once('.').is_some_and(|(_, own)| own == group);
         for key in now
             .objects(DEFINITIONS, None)

@@ -76,7 +76,8 @@ pub(crate) fn concerns(resource: &str) -> bool {
 pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<&Value>) -> Option<String> {
     const CHECK: &str = "remove that again if it was revoked";
     if BINDINGS.contains(&resource) {
-        let (restored, role) = (restored?, &restored?["roleRef"]);
+        let role = &restored?["roleRef"];
+        let restored = restored?;
         let kept = later
             .filter(|later| later["roleRef"] == *role)
             .map_or(&[][..], |it| list_at(it, "subjects"));
@@ -91,10 +92,8 @@ pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<
         ));
     }
     if ROLES.contains(&resource) {
-        let (rules, kept) = (
-            list_at(restored?, "rules"),
-            later.map_or(&[][..], |later| list_at(later, "rules")),
-        );
+        let rules = list_at(restored?, "rules");
+        let kept = later.map_or(&[][..], |later| list_at(later, "rules"));
         let is_small = rules.len() * kept.len() <= COMPARISONS_MAX;
         let is_kept = |(at, rule): &(usize, &Value)| {
             kept.get(*at) == Some(rule) || (is_small && kept.iter().any(|other| includes(other, rule)))
@@ -112,7 +111,8 @@ pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<
                 .as_str()
                 .map(str::to_owned)
         };
-        let (restored, later) = (level(restored?), level(later?)?);
+        let restored = level(restored?);
+        let later = level(later?)?;
         let is_as_strict = restored.is_some_and(|level| level == later || level == "restricted");
         return (!is_as_strict && later != "privileged").then(|| {
             format!(

@@ -133,7 +133,8 @@ impl RestorationPlanner<'_> {
         };
         let label = |name| record.label(name).map_or("", |value| &**value);
         if label("owner") == "helm" {
-            let (release, revision) = (label("name"), label("version"));
+            let release = label("name");
+            let revision = label("version");
             let text = format!(
                 "is deleted, so Helm forgets revision {revision} of the release {release}; to read it, run: kontiki get {} --at rev:{} -o yaml",
                 crate::state::arguments(key),

@@ -107,7 +107,8 @@ impl RestorationPlanner<'_> {
 
     /// The controller starts the last run that was due since `lastScheduleTime`, or since the creation.
     fn limit_cron_job(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
-        let (RestorationRequest { way, time, .. }, key) = (self.request, draft.key);
+        let RestorationRequest { way, time, .. } = self.request;
+        let key = draft.key;
         if way == RestoreMode::Undelete {
             return;
         }

@@ -64,7 +64,8 @@ impl RestorationPlanner<'_> {
         if is_record && (!self.is_named(key) || (&*key.resource == "events" && now.has(key))) {
             return Ok(());
         }
-        let (earlier, present) = (then.get(key), now.get(key));
+        let earlier = then.get(key);
+        let present = now.get(key);
         if earlier.is_none() && then.has(key) {
             return Err(RestorationRefusal {
                 what: format!("the key that encrypts {} is missing", shown(key)),

@@ -98,10 +98,8 @@ pub(crate) fn controller(object: &Value) -> Option<&Value> {
 
 /// Whether a client has set a field of this name. Without field managers that is unknown, and assumed.
 pub(crate) fn is_chosen(object: &Value, field: &str) -> bool {
-    let (managers, name) = (
-        list_at(object, "metadata.managedFields"),
-        format!("\"f:{field}\""),
-    );
+    let managers = list_at(object, "metadata.managedFields");
+    let name = format!("\"f:{field}\"");
     managers.is_empty()
         || managers
             .iter()

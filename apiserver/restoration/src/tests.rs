@@ -100,7 +100,8 @@ struct Outcome {
 
 /// Brings back one object, or with `*` all objects that have a namespace.
 fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Outcome {
-    let (named, count) = ((selection != "*").then(|| key(selection)), Cell::new(0));
+    let named = (selection != "*").then(|| key(selection));
+    let count = Cell::new(0);
     let all = then
         .iter()
         .chain(now.iter().filter(|_| way == RestoreMode::Restore))
@@ -110,7 +111,9 @@ fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Ou
             .as_ref()
             .map_or(!["", "other"].contains(&&*key.namespace), |it| it == key)
     };
-    let (keys, then, now) = (all.filter(is_selected).collect(), view(then), view(now));
+    let keys = all.filter(is_selected).collect();
+    let then = view(then);
+    let now = view(now);
     let planned = plan(RestorationRequest {
         way,
         now: StateAtRevision {
@@ -147,7 +150,8 @@ impl Outcome {
                 key.name
             )
         };
-        let (mut lines, mut written) = (Vec::new(), BTreeMap::new());
+        let mut lines = Vec::new();
+        let mut written = BTreeMap::new();
         for (key, decision) in plan.decisions {
             let sign = match decision {
                 ObjectDecision::Write(object) => {

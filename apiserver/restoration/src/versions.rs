@@ -31,8 +31,8 @@ fn version_of(api_version: &str) -> &str {
 
 impl RestorationPlanner<'_> {
     pub(crate) fn defined(&mut self, resource: &Arc<str>) -> Option<Arc<PresentDefinition>> {
-        let (RestorationRequest { now, then, way, .. }, key) =
-            (self.request, Key::new(DEFINITIONS, "", resource.clone()));
+        let RestorationRequest { now, then, way, .. } = self.request;
+        let key = Key::new(DEFINITIONS, "", resource.clone());
         let read = || {
             let tree = now.get(&key)?;
             let is_unchanged = way == RestoreMode::Import
@@ -41,7 +41,8 @@ impl RestorationPlanner<'_> {
             let stored_versions = strings_at(&tree, "status.storedVersions")
                 .into_iter()
                 .map(str::to_owned);
-            let (stored_versions, whole) = (stored_versions.collect(), tree.clone());
+            let stored_versions = stored_versions.collect();
+            let whole = tree.clone();
             let loader: DefinitionLoader = Arc::new(move || whole.clone());
             let definition = Arc::new(CustomDefinition::read(&tree, &loader)?);
             Some(Arc::new(PresentDefinition {
@@ -58,7 +59,8 @@ impl RestorationPlanner<'_> {
     }
 
     pub(crate) fn fit_version(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
-        let (way, own) = (self.request.way, Key::new(DEFINITIONS, "", key.resource.clone()));
+        let way = self.request.way;
+        let own = Key::new(DEFINITIONS, "", key.resource.clone());
         if !is_custom(&key.resource) {
             return Ok(());
         }
@@ -74,7 +76,8 @@ impl RestorationPlanner<'_> {
                 ),
             });
         };
-        let (definition, by_hand) = (&defined.definition, self.by_hand(key));
+        let definition = &defined.definition;
+        let by_hand = self.by_hand(key);
         if definition.terminating && way != RestoreMode::Import {
             let fix = self.then_again("wait until it is gone, and bring it back", key);
             return Err(RestorationObstacle::new("its definition is being deleted", fix));
@@ -127,15 +130,13 @@ impl RestorationPlanner<'_> {
 
     /// The positions of the versions in which the object can be written, the best first.
     fn places(&self, key: &Key, defined: &PresentDefinition, from: &str) -> Vec<usize> {
-        let (
-            CustomDefinition {
-                versions,
-                storage,
-                converted_by_webhook,
-                ..
-            },
-            way,
-        ) = (&*defined.definition, self.request.way);
+        let CustomDefinition {
+            versions,
+            storage,
+            converted_by_webhook,
+            ..
+        } = &*defined.definition;
+        let way = self.request.way;
         // An update mixes the earlier object with the present one, which must therefore have the same form.
         let is_mixed = way == RestoreMode::Revert
             && *converted_by_webhook
@@ -175,7 +176,8 @@ impl RestorationPlanner<'_> {
         earlier: &Value,
     ) -> Result<Value, String> {
         let strategy = CustomStrategy::new(defined.definition.clone(), place, String::new());
-        let (name, api_version) = (&strategy.version().name, strategy.resource().api_version());
+        let name = &strategy.version().name;
+        let api_version = strategy.resource().api_version();
         let is_converted = earlier["apiVersion"] != api_version;
         let mut object = earlier.clone();
         for manager in list_at_mut(&mut object, "metadata.managedFields") {
@@ -193,7 +195,8 @@ impl RestorationPlanner<'_> {
             return Ok(earlier.clone());
         }
         set(&mut object, "apiVersion", api_version);
-        let (whole, mut lost) = (object.clone(), Vec::new());
+        let whole = object.clone();
+        let mut lost = Vec::new();
         strategy.remove_unknown(&mut object);
         add_lost(&whole, &object, "", &mut lost);
         let lost = lost.join(", ");

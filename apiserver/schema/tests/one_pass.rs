@@ -174,7 +174,8 @@ fn damaged(bytes: &[u8], numbers: &mut Numbers) -> Vec<u8> {
         // A repeated member.
         1 => {
             let mut rest = bytes[start..].split_inclusive(|byte| *byte == b',');
-            let (head, member) = (rest.next().unwrap_or_default(), rest.next().unwrap_or_default());
+            let head = rest.next().unwrap_or_default();
+            let member = rest.next().unwrap_or_default();
             return [&bytes[..start], head, member, &bytes[start + head.len()..]].concat();
         }
         2 => vec![u8::try_from(numbers.below(256)).expect("a byte")],
@@ -218,7 +219,9 @@ fn for_objects(seed: u64, mut check: impl FnMut(&'static Schema, Tree, &mut Numb
     } else {
         10
     };
-    let (mut numbers, mut taken, mut all) = (Numbers(seed), 0, 0);
+    let mut numbers = Numbers(seed);
+    let mut taken = 0;
+    let mut all = 0;
     for resource in k8s::tables::resources() {
         let Some(schema) = schema::kind(resource.group, resource.version, resource.kind) else {
             continue;
@@ -235,7 +238,8 @@ fn for_objects(seed: u64, mut check: impl FnMut(&'static Schema, Tree, &mut Numb
 #[test]
 fn json_has_the_result_of_the_general_steps() {
     let check = |schema: &Schema, text: &[u8]| {
-        let (parsed, lossy) = (scanned(text), String::from_utf8_lossy(text));
+        let parsed = scanned(text);
+        let lossy = String::from_utf8_lossy(text);
         let printed = |(tree, duplicates): (Tree, Vec<String>)| (tree.to_string(), duplicates.len());
         assert_eq!(
             decode::json(text).ok().map(printed),
@@ -334,7 +338,8 @@ fn a_changed_object_has_the_result_of_the_general_steps() {
             "{new}"
         );
 
-        let (mut stepwise, mut conformed) = (new.clone(), new.clone());
+        let mut stepwise = new.clone();
+        let mut conformed = new.clone();
         let unknown = decode::conform_changes(schema, &mut stepwise, &old);
         assert_eq!(unknown, decode::conform(schema, &mut conformed), "{new}");
         if unknown.is_ok() {

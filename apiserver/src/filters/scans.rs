@@ -61,7 +61,8 @@ impl ScanLimiter {
             true => (&self.administrators, ADMINISTRATOR_DIVISOR),
             false => (&self.tenants, TENANT_DIVISOR),
         };
-        let (turn, abandoned) = (slots.take(party).await, CancellationToken::new());
+        let turn = slots.take(party).await;
+        let abandoned = CancellationToken::new();
         let _abandoning = abandoned.clone().drop_guard();
         let budget = Arc::new(ScanBudget {
             abandoned,
@@ -120,7 +121,8 @@ mod tests {
 
     #[tokio::test]
     async fn endless_scans_keep_no_administrator_out_and_stop_with_their_requests() {
-        let (scans, (began, mut beginnings)) = (ScanLimiter::new(1 << 30), mpsc::unbounded_channel());
+        let scans = ScanLimiter::new(1 << 30);
+        let (began, mut beginnings) = mpsc::unbounded_channel();
         let endless = |party: &'static str| {
             let began = began.clone();
             let work = move |budget: Arc<ScanBudget>| -> ApiResult<()> {

@@ -268,7 +268,8 @@ impl KnownSessions {
             .values_mut()
             .for_each(|own| own.retain(|_, known| known.ends > now));
         self.parties.retain(|_, own| !own.is_empty());
-        (self.count, self.swept) = (self.parties.values().map(HashMap::len).sum(), now);
+        self.count = self.parties.values().map(HashMap::len).sum();
+        self.swept = now;
     }
 }
 
@@ -279,7 +280,8 @@ mod tests {
     #[test]
     fn codes_work_once_on_any_server_of_the_cluster_and_everything_ends() {
         let signer = || ServiceAccountSigner::with_key(access::tokens::TokenSigningKey::generate().unwrap());
-        let (shared, start) = (signer(), Timestamp::UNIX_EPOCH);
+        let shared = signer();
+        let start = Timestamp::UNIX_EPOCH;
         let [first, second, stranger] = [shared.clone(), shared, signer()].map(WebSessions::new);
         let code = || {
             first
@@ -328,9 +330,11 @@ mod tests {
     /// The accounts of one namespace filled the table, and no administrator could sign in for eight hours.
     #[test]
     fn no_party_keeps_another_from_signing_in() {
-        let (mut known, now) = (KnownSessions::default(), Timestamp::UNIX_EPOCH);
+        let mut known = KnownSessions::default();
+        let now = Timestamp::UNIX_EPOCH;
         let mut begin = |name: String, id: usize| {
-            let (user, ends) = (UserInfo::authenticated(&name, &[]), now + SESSION_LIFE);
+            let user = UserInfo::authenticated(&name, &[]);
+            let ends = now + SESSION_LIFE;
             let session = WebSession {
                 id: id.to_string(),
                 user,

@@ -96,10 +96,8 @@ impl TraceCollector {
         let mut whole = trace.described(name, trace.began, &trace.own, &trace.parent);
         let code_attribute =
             json!({"key": "http.response.status_code", "value": {"intValue": code.to_string()}});
-        (whole["kind"], whole["attributes"]) = (
-            json!(SERVER),
-            attributes.iter().map(attribute).chain([code_attribute]).collect(),
-        );
+        whole["kind"] = json!(SERVER);
+        whole["attributes"] = attributes.iter().map(attribute).chain([code_attribute]).collect();
         if code >= 500 {
             whole["status"] = json!({"code": ERROR});
         }
@@ -138,7 +136,8 @@ impl RequestTrace {
     /// Begins a trace if the headers ask for one.
     pub(crate) fn of(headers: &HeaderMap, seams: &Env) -> Option<Arc<Self>> {
         let (id, parent) = sampled(headers.get("traceparent")?.to_str().ok()?)?;
-        let (own, began) = (span_id(seams), seams.clock.now());
+        let own = span_id(seams);
+        let began = seams.clock.now();
         Some(Arc::new(Self {
             id: id.into(),
             parent: parent.into(),
@@ -200,7 +199,9 @@ mod tests {
 
     #[test]
     fn only_a_valid_header_with_the_flag_asks_for_a_trace() {
-        let (id, parent, zero) = ("ab".repeat(16), "0c".repeat(8), "0".repeat(16));
+        let id = "ab".repeat(16);
+        let parent = "0c".repeat(8);
+        let zero = "0".repeat(16);
         assert_eq!(sampled(&format!("00-{id}-{parent}-01")), Some((&*id, &*parent)));
         for other in [
             format!("00-{id}-{parent}-00"),

@@ -114,7 +114,8 @@ impl BackendClient {
 
     /// Keeps a connection once its response is read to the end.
     fn keep(&self, address: &BackendAddress, mut sender: SendRequest<Body>) {
-        let (idle, address) = (Arc::downgrade(&self.idle), address.clone());
+        let idle = Arc::downgrade(&self.idle);
+        let address = address.clone();
         tokio::spawn(async move {
             if sender.ready().await.is_err() {
                 return;

@@ -73,10 +73,8 @@ impl RemoteApiClient {
         body: Bytes,
         bytes_max: usize,
     ) -> BoxFuture<'_, Result<(StatusCode, Bytes), String>> {
-        let (url, https) = (
-            format!("{}{path}", self.url),
-            self.https.clone().with_answer_max(bytes_max),
-        );
+        let url = format!("{}{path}", self.url);
+        let https = self.https.clone().with_answer_max(bytes_max);
         Box::pin(async move {
             let answer = https
                 .post(&url, body, Duration::MAX)

@@ -210,7 +210,8 @@ impl HttpsClient {
             may_leave: false,
             may_get: false,
         };
-        let (began, mut retries) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut retries = 0;
         let attempts = async {
             loop {
                 let answer = self.ask(&call).await?;
@@ -267,7 +268,9 @@ impl HttpsClient {
     }
 
     async fn ask(&self, call: &HttpsCall<'_>) -> Result<HttpsResponse, HttpsError> {
-        let (mut url, mut body, mut bearer) = (call.url.to_owned(), call.body.clone(), call.bearer.clone());
+        let mut url = call.url.to_owned();
+        let mut body = call.body.clone();
+        let mut bearer = call.bearer.clone();
         for _ in 0..REQUESTS_MAX {
             let address = call
                 .address

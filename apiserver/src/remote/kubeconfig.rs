@@ -135,7 +135,8 @@ pub(super) struct KubeconfigUser {
 impl KubeconfigUsers {
     fn read(path: &Path) -> Result<Self, ConfigFileError> {
         let tree = read_yaml(path)?;
-        let (file, mut users) = (KubeconfigFile { path, tree: &tree }, Self::default());
+        let file = KubeconfigFile { path, tree: &tree };
+        let mut users = Self::default();
         for name in kinds::tree::list_at(&tree, "users")
             .iter()
             .map(|user| text(user, "name"))
@@ -233,7 +234,8 @@ impl KubeconfigEntry<'_> {
 
     fn user(&self) -> Result<KubeconfigUser, ConfigFileError> {
         self.refuse(&UNSUPPORTED_OF_USER)?;
-        let (chain, key) = (self.material("client-certificate")?, self.material("client-key")?);
+        let chain = self.material("client-certificate")?;
+        let key = self.material("client-key")?;
         let credential = self.credential()?;
         if chain.is_empty() != key.is_empty() {
             return Err(self

@@ -66,7 +66,8 @@ impl RegisteredApiServices {
             return None;
         }
         let mut parts = path.strip_prefix("/apis/")?.split('/');
-        let (group, version) = (parts.next()?, parts.next()?);
+        let group = parts.next()?;
+        let version = parts.next()?;
         self.remotes
             .iter()
             .find(|service| service.group == group && service.version == version)

@@ -71,7 +71,8 @@ pub(super) fn path(url: &str) -> &str {
 /// The URL that the header `Location` names in the response to a request for `from`.
 pub(super) fn redirected(from: &str, location: &str) -> String {
     let location = &*percent::encode(location.split('#').next().unwrap_or_default(), OF_URL);
-    let (origin, own) = (split(from).0, path(from));
+    let origin = split(from).0;
+    let own = path(from);
     let first = location.split(['/', '?']).next().unwrap_or_default();
     let url = if first.ends_with(':') {
         location.to_owned()

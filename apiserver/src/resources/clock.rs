@@ -37,7 +37,8 @@ pub fn write_microseconds(time: Timestamp, out: &mut Vec<u8>) {
     with_second(micros.div_euclid(1_000_000), |text| {
         out.extend_from_slice(&text.as_bytes()[..text.len() - 1])
     });
-    let (mut fraction, mut text) = (micros.rem_euclid(1_000_000) as u32, *b".000000Z");
+    let mut fraction = micros.rem_euclid(1_000_000) as u32;
+    let mut text = *b".000000Z";
     for digit in text[1..7].iter_mut().rev() {
         *digit += (fraction % 10) as u8;
         fraction /= 10;
@@ -92,7 +93,8 @@ mod tests {
         for number in 0..1000 {
             // Every second time lies in the first two seconds, so that texts are also found again.
             let since = Duration::from_nanos(random.next() >> (number % 2 * 33));
-            let (time, mut text) = (timestamp(since), Vec::new());
+            let time = timestamp(since);
+            let mut text = Vec::new();
             assert_eq!(time.as_nanosecond().cast_unsigned(), since.as_nanos());
             write_microseconds(time, &mut text);
             assert_eq!(String::from_utf8(text).unwrap(), format!("{time:.6}"));

@@ -260,7 +260,8 @@ fn invalid_text(group: &str, kind: &str, name: &str, causes: &[StatusCause], joi
     if let Some(joined) = joined {
         write!(text, ": {joined}").expect("writing to a string does not fail");
     } else if !causes.is_empty() {
-        let (mut lines, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut lines = Vec::new();
+        let mut seen = BTreeSet::new();
         for cause in causes {
             let line = if cause.field.is_empty() {
                 cause.message.clone()

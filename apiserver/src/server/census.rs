@@ -38,8 +38,9 @@ impl ApiServer {
             let view = self.inner.store.view();
             self.inner.apply_settings(&view);
             crate::handlers::custom::load_once(&self.inner);
-            let (catalog, mut census, mut listed) =
-                (self.inner.catalog(), ObjectCensus::default(), BTreeSet::new());
+            let catalog = self.inner.catalog();
+            let mut census = ObjectCensus::default();
+            let mut listed = BTreeSet::new();
             for kind in catalog
                 .kinds()
                 .iter()
@@ -59,7 +60,8 @@ impl ApiServer {
                 } else {
                     "application/json"
                 };
-                let (found, stored) = (self.count(kind, accept).await?, view.count(&kind.stored_as, None));
+                let found = self.count(kind, accept).await?;
+                let stored = view.count(&kind.stored_as, None);
                 if found < stored {
                     return Err(format!("{} lists {found} of {stored} objects", path(kind)));
                 }
@@ -84,7 +86,9 @@ impl ApiServer {
             UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]),
             "kontiki",
         );
-        let (path, mut token, mut count) = (path(kind), String::new(), 0);
+        let path = path(kind);
+        let mut token = String::new();
+        let mut count = 0;
         let failed = |error: &dyn std::fmt::Display| format!("cannot list {path}: {error}");
         loop {
             let request = http::Request::get(format!("{path}?limit={PAGE}&continue={token}"))

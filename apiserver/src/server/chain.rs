@@ -285,10 +285,8 @@ async fn checked(
     let limit = deadline(&query, info.is_long_running())?;
 
     warn_of_spaces(&parts.headers, warnings);
-    let (span, now) = (
-        trace.as_ref().map(|trace| trace.span("authenticate")),
-        clock::now(&server.seams),
-    );
+    let span = trace.as_ref().map(|trace| trace.span("authenticate"));
+    let now = clock::now(&server.seams);
     // The token of a session that has ended stays in the request, and no authenticator accepts it.
     let visit = server
         .sessions
@@ -304,7 +302,8 @@ async fn checked(
         .as_ref()
         .map_or_else(|_| Cow::Owned(Arc::default()), Cow::Borrowed);
     record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
-    let (user, link) = (user?, link.take());
+    let user = user?;
+    let link = link.take();
     link.iter()
         .for_each(|link| bind(link, &user, visit.as_deref(), now));
     let expiry = link.as_ref().and_then(|link| link.expiry);
@@ -509,7 +508,8 @@ async fn take_seats(
     limit: Option<Duration>,
     record: &mut RequestRecord,
 ) -> Result<(), RejectedRequest> {
-    let (server, _span) = (&context.server, context.span("wait for a seat"));
+    let server = &context.server;
+    let _span = context.span("wait for a seat");
     if context.fence.is_some() && context.method != Method::GET && context.info.resource != "leases" {
         server.flow.yield_to_leases().await;
     }

@@ -36,7 +36,8 @@ pub(super) async fn dispatch(
     body: &mut Option<Body>,
     record: &mut RequestRecord,
 ) -> ApiResult<ApiResponse> {
-    let (info, _span) = (&context.info, context.span("answer"));
+    let info = &context.info;
+    let _span = context.span("answer");
     if let Some(service) = other_server(context) {
         let serving = connect::aggregated::serve(context, &service, forwarded(context, parts, body)).boxed();
         return Ok(serving.await);

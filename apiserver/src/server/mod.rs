@@ -231,10 +231,8 @@ impl ApiServer {
             let fitting = self.inner.config.memory_bytes / MEMORY_BYTES_A_CONNECTION;
             let anonymous = share_of_files(ANONYMOUS_MAX.min(fitting / 2), 4);
             let authenticated = share_of_files(AUTHENTICATED_MAX.min(fitting), 2);
-            let (connections, tasks) = (
-                ConnectionTracker::authenticating("API", anonymous, authenticated),
-                TaskTracker::new(),
-            );
+            let connections = ConnectionTracker::authenticating("API", anonymous, authenticated);
+            let tasks = TaskTracker::new();
             let accepting = panics::retrying("listener", || {
                 accept(&self.inner, &listener, &connections, &tasks)
             });
@@ -269,7 +267,8 @@ async fn accept(
                 if handshakes.trusted.has_changed().unwrap_or(false) {
                     handshakes = HandshakeConfig::new(server)?;
                 }
-                let (socket, tls) = (TrackedStream::new(stream, &connection), handshakes.clone());
+                let socket = TrackedStream::new(stream, &connection);
+                let tls = handshakes.clone();
                 tasks.spawn(converse(server.clone(), socket, (connection, from.ip()), tls));
             }
             // Most likely out of file descriptors: wait for connections to end.

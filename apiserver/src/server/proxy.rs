@@ -35,7 +35,8 @@ pub fn set(server: &ApiServer, proxy: Option<EgressProxy>, exceptions: String) {
 }
 
 fn cluster(state: &ApiServerState) -> ClusterAddresses {
-    let (view, catalog) = (state.store.view(), state.catalog.load());
+    let view = state.store.view();
+    let catalog = state.catalog.load();
     let objects = StoredObjectView {
         codec: &state.codec,
         catalog: &catalog,

@@ -20,7 +20,8 @@ use tokio_util::task::AbortOnDropHandle;
 const SIGHTING_EVERY: Duration = Duration::from_secs(30);
 
 pub(super) fn replace(server: &ApiServerState, cluster: &KeyLineage, front_proxy: &KeyLineage) {
-    let (pem, roots) = (cluster.bundle(), cluster.roots());
+    let pem = cluster.bundle();
+    let roots = cluster.roots();
     if server
         .trusted
         .borrow()
@@ -82,7 +83,10 @@ pub(super) fn follow(
         TransportIdentity::FrontProxy(own) => &**own,
         _ => caller,
     };
-    let (TransportIdentity::Known(user), Some(leaf)) = (user, chain.first()) else {
+    let TransportIdentity::Known(user) = user else {
+        return None;
+    };
+    let Some(leaf) = chain.first() else {
         return None;
     };
     // A node reports its certificates in its Node object.
@@ -92,7 +96,9 @@ pub(super) fn follow(
         expires: access::authn::expiry_of_certificate(leaf).unwrap_or(jiff::Timestamp::MAX),
         pod: None,
     });
-    let (sightings, chain, connection) = (server.sightings.clone(), chain.to_vec(), connection.clone());
+    let sightings = server.sightings.clone();
+    let chain = chain.to_vec();
+    let connection = connection.clone();
     let shown = sighting.clone();
     let note = move || {
         shown

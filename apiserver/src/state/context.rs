@@ -342,7 +342,8 @@ impl RequestContext {
 
     /// The origin of a write of this request, for the history.
     pub(crate) fn origin(&self) -> mvcc::WriteOrigin {
-        let (info, manager) = (&self.info, self.query.text("fieldManager"));
+        let info = &self.info;
+        let manager = self.query.text("fieldManager");
         let is_apply = info.verb == "patch" && self.content_type().starts_with("application/apply-patch");
         let verb = match info.is_resource {
             true if is_apply => "apply",

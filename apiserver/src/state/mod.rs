@@ -148,7 +148,8 @@ impl ApiServerState {
         let remotes = std::mem::take(&mut config.remotes);
         let catalog = Catalog::built_in();
         let codec = StorageCodec::new(config.keyring.clone(), config.accepts_lost);
-        let (modes, webhooks) = (config.authorizers.clone(), config.authorization_webhooks.clone());
+        let modes = config.authorizers.clone();
+        let webhooks = config.authorization_webhooks.clone();
         let permissions = PermissionCache::new(&store, &codec, &catalog, modes, webhooks);
         let state = Self {
             settings: ArcSwap::from_pointee(LiveSettings::of(&View::default())),

@@ -60,12 +60,15 @@ impl Loopback {
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
-        let (connections, requests) = (Arc::new(AtomicUsize::new(0)), Arc::<Mutex<Vec<Value>>>::default());
-        let (counted, seen) = (connections.clone(), requests.clone());
+        let connections = Arc::new(AtomicUsize::new(0));
+        let requests = Arc::<Mutex<Vec<Value>>>::default();
+        let counted = connections.clone();
+        let seen = requests.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 counted.fetch_add(1, Ordering::Relaxed);
-                let (acceptor, seen) = (acceptor.clone(), seen.clone());
+                let acceptor = acceptor.clone();
+                let seen = seen.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;

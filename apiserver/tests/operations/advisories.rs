@@ -108,7 +108,8 @@ async fn every_container_is_limited_to_the_secrets_of_its_account() {
             let containers = json!([{"name": "added", "image": "i", field: value}]);
             for list in ["containers", "initContainers"] {
                 let mut pod = plain.clone();
-                (pod["metadata"]["name"], pod["spec"][list]) = (json!("q"), containers.clone());
+                pod["metadata"]["name"] = json!("q");
+                pod["spec"][list] = containers.clone();
                 must(
                     &admin,
                     if is_allowed { 201 } else { 403 },
@@ -118,10 +119,8 @@ async fn every_container_is_limited_to_the_secrets_of_its_account() {
                 )
                 .await;
             }
-            let (path, patch) = (
-                format!("{PODS}/p/ephemeralcontainers?dryRun=All"),
-                json!({"spec": {"ephemeralContainers": containers}}),
-            );
+            let path = format!("{PODS}/p/ephemeralcontainers?dryRun=All");
+            let patch = json!({"spec": {"ephemeralContainers": containers}});
             must(&admin, if is_allowed { 200 } else { 403 }, "PATCH", &path, &patch).await;
         }
     }

@@ -299,9 +299,8 @@ async fn large_ordinary_objects_are_accepted() {
 async fn the_deepest_object_that_is_accepted_can_be_read_in_every_form() {
     let (_, admin) = server().await;
     must(&admin, 201, "POST", MAPS, &map("one", "a")).await;
-    let (one, patch) = (format!("{MAPS}/one"), |levels| {
-        format!(r#"{{"metadata":{{"managedFields":{}}}}}"#, deep_managers(levels))
-    });
+    let one = format!("{MAPS}/one");
+    let patch = |levels| format!(r#"{{"metadata":{{"managedFields":{}}}}}"#, deep_managers(levels));
     let request = ["PATCH", one.as_str(), "application/merge-patch+json"];
     refused(&admin, request, patch(200), 400, "exceeded max depth").await;
     refused(&admin, request, patch(119), 413, "more than 123 levels").await;

@@ -8,7 +8,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 #[tokio::test]
 async fn a_user_may_have_many_groups_and_a_long_selector() {
     let wire = NetworkedServer::start(1 << 30).await;
-    let (token, mut client) = (wire.account("proxy").await, wire.http2().await);
+    let token = wire.account("proxy").await;
+    let mut client = wire.http2().await;
     let names: Vec<String> = (0..2000)
         .map(|number| format!("0c4e7d52-8f1a-4b6e-9d3c-{number:012}"))
         .collect();
@@ -39,7 +40,8 @@ async fn a_refusal_leaves_the_connection_usable_or_says_that_it_closes() {
             } else {
                 ""
             };
-            let (mut stream, mut received) = (wire.connect().await, String::new());
+            let mut stream = wire.connect().await;
+            let mut received = String::new();
             stream
                 .write_all([&head, &"x".repeat(sent), next].concat().as_bytes())
                 .await

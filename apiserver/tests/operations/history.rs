@@ -266,7 +266,8 @@ async fn a_revert_is_an_update_by_its_user_that_holds_to_its_preview() {
 #[tokio::test]
 async fn a_revert_does_not_give_up_a_retained_volume() {
     let (_, admin) = server().await;
-    let (volumes, one) = ("/api/v1/persistentvolumes", "/api/v1/persistentvolumes/one");
+    let volumes = "/api/v1/persistentvolumes";
+    let one = "/api/v1/persistentvolumes/one";
     let volume = json!({"metadata": {"name": "one"}, "spec": {
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/tmp/one"},
         "persistentVolumeReclaimPolicy": "Delete",

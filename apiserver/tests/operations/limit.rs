@@ -80,10 +80,8 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
         &json!({"metadata": {"name": "lock"}, "spec": {"holderIdentity": "x".repeat(5000)}}),
     )
     .await;
-    let (first, value) = (
-        format!("{MAPS}/m0"),
-        |size| json!({"data": {"value": "y".repeat(size)}}),
-    );
+    let first = format!("{MAPS}/m0");
+    let value = |size| json!({"data": {"value": "y".repeat(size)}});
     must(&admin, 507, "PATCH", &first, &value(60_000)).await;
     must(&admin, 200, "PATCH", &first, &value(49_000)).await;
     must(&admin, 200, "DELETE", &first, NONE).await;

@@ -49,10 +49,8 @@ async fn server() -> (ApiServer, LoopbackClient) {
 
 /// A client with these verbs for the ConfigMaps of the namespace `default`, and no others.
 async fn limited(api: &ApiServer, admin: &LoopbackClient, verbs: &[&str]) -> LoopbackClient {
-    let (base, name) = (
-        "/apis/rbac.authorization.k8s.io/v1/namespaces/default",
-        verbs.join("-"),
-    );
+    let base = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
+    let name = verbs.join("-");
     let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": verbs}]);
     must(
         admin,

@@ -79,10 +79,8 @@ impl Server {
                 .expect("a store"),
         );
         api.bootstrap().await;
-        let (listener, server) = (
-            TcpListener::bind("127.0.0.1:0").await.expect("a port"),
-            api.clone(),
-        );
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let server = api.clone();
         let port = listener.local_addr().expect("an address").port();
         tokio::spawn(async move { server.serve(listener).await });
         Self {
@@ -190,20 +188,20 @@ impl Client {
 
 #[tokio::test]
 async fn an_expired_certificate_ends_its_connections_watches_and_sessions() {
-    let (server, now) = (Server::start().await, Timestamp::now());
+    let server = Server::start().await;
+    let now = Timestamp::now();
     let lifetime = access::authn::expiry_of_certificate(&server.master("ann", now).certificate)
         .unwrap()
         .duration_since(now);
-    let (watch, list) = (format!("GET {MAPS}?watch=1"), format!("GET {MAPS}"));
+    let watch = format!("GET {MAPS}?watch=1");
+    let list = format!("GET {MAPS}");
     let begin = async |seconds| {
         let issued = server.master(
             "ann",
             Timestamp::now() - lifetime + SignedDuration::from_secs(seconds),
         );
-        let (connector, mut page) = (
-            server.connector(Some(&issued)),
-            server.connect(&server.connector(None)).await?,
-        );
+        let connector = server.connector(Some(&issued));
+        let mut page = server.connect(&server.connector(None)).await?;
         let mut own = server.connect(&connector).await?;
         let (_, session) = own.sign_in().await?;
         let watches = [
@@ -241,7 +239,8 @@ async fn an_expired_certificate_ends_its_connections_watches_and_sessions() {
 
 #[tokio::test]
 async fn the_certificate_for_agents_is_no_credential_of_the_api() {
-    let (server, list) = (Server::start().await, format!("GET {MAPS}"));
+    let server = Server::start().await;
+    let list = format!("GET {MAPS}");
     assert_eq!(
         server.client("admin").await.send(&list, &[], "").await.unwrap().0,
         200
@@ -258,10 +257,8 @@ async fn the_certificate_for_agents_is_no_credential_of_the_api() {
 #[tokio::test]
 async fn a_large_list_reaches_its_client_whole_and_the_audit_log_without_its_content() {
     let server = Server::start().await;
-    let (mut admin, maps) = (
-        server.client("admin").await,
-        "/api/v1/namespaces/default/configmaps",
-    );
+    let mut admin = server.client("admin").await;
+    let maps = "/api/v1/namespaces/default/configmaps";
     for number in 0..6 {
         let map = json!({"metadata": {"name": format!("m{number}"), "labels": {"a": "b"}}, "data": {"a": "x".repeat(800_000)}});
         admin.send(&format!("POST {maps}"), &[], map).await.unwrap();
@@ -287,10 +284,8 @@ async fn a_large_list_reaches_its_client_whole_and_the_audit_log_without_its_con
 #[tokio::test]
 async fn the_audit_log_has_no_code_and_no_token() {
     let server = Server::start().await;
-    let (mut admin, accounts) = (
-        server.client("admin").await,
-        "/api/v1/namespaces/default/serviceaccounts",
-    );
+    let mut admin = server.client("admin").await;
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let (code, session) = admin.sign_in().await.unwrap();
     let (_, edit) = admin
         .send(
@@ -354,7 +349,8 @@ async fn the_items_of_a_transaction_keep_impersonator_and_source() {
         &["create"],
     )
     .await;
-    let (mut admin, line) = (server.client("admin").await, format!("POST {TRANSACTIONS}"));
+    let mut admin = server.client("admin").await;
+    let line = format!("POST {TRANSACTIONS}");
     let headers = [("impersonate-user", "create"), ("x-forwarded-for", "192.0.2.7")];
     let (code, _) = admin
         .send(&line, &headers, json!({"items": [{"create": map("one", "1")}]}))
@@ -387,7 +383,8 @@ async fn the_items_of_a_transaction_keep_impersonator_and_source() {
 #[tokio::test]
 async fn an_item_is_measured_and_authorized_before_it_is_parsed() {
     let server = Server::start().await;
-    let (mut admin, line) = (server.client("admin").await, format!("POST {TRANSACTIONS}"));
+    let mut admin = server.client("admin").await;
+    let line = format!("POST {TRANSACTIONS}");
     let items = |verb: &str, rest: &str| {
         let object = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"a"}},{rest}}}"#);
         format!(r#"{{"items":[{{"{verb}":{object}}}]}}"#)
@@ -432,7 +429,8 @@ async fn an_item_is_measured_and_authorized_before_it_is_parsed() {
 async fn a_user_who_does_not_read_responses_gets_no_more_large_ones() {
     let server =
         Server::start_with("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}").await;
-    let (mut ann, large) = (server.client("ann").await, format!("GET {MAPS}/large"));
+    let mut ann = server.client("ann").await;
+    let large = format!("GET {MAPS}/large");
     ann.send(&format!("POST {MAPS}"), &[], map("large", &"x".repeat(1_000_000)))
         .await
         .unwrap();

@@ -61,10 +61,8 @@ async fn start() -> (ApiServer, LoopbackClient) {
         .with_no_client_auth()
         .with_single_cert(vec![issued.certificate.clone()], issued.key())
         .expect("a certificate with its key");
-    let (acceptor, listener) = (
-        TlsAcceptor::from(Arc::new(tls)),
-        TcpListener::bind("127.0.0.1:0").await.expect("a port"),
-    );
+    let acceptor = TlsAcceptor::from(Arc::new(tls));
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {

@@ -46,10 +46,8 @@ async fn grant(
     (api_group, resource): (&str, &str),
     verbs: &[&str],
 ) {
-    let (base, name) = (
-        "/apis/rbac.authorization.k8s.io/v1",
-        format!("{group}-{}", verbs[0]),
-    );
+    let base = "/apis/rbac.authorization.k8s.io/v1";
+    let name = format!("{group}-{}", verbs[0]);
     let rules = json!([{"apiGroups": [api_group], "resources": [resource], "verbs": verbs}]);
     must(
         admin,
@@ -80,7 +78,8 @@ async fn grant(
 #[tokio::test]
 async fn a_token_obtains_no_name_that_another_host_has() {
     let (api, admin) = server().await;
-    let (own, other) = (key(), key());
+    let own = key();
+    let other = key();
     for (name, ready, bound) in [
         ("up", "True", true),
         ("down", "Unknown", true),
@@ -187,7 +186,8 @@ async fn a_node_claims_neither_the_range_nor_the_key_of_another() {
         json!({"metadata": with_key("first"), "spec": {"podCIDRs": ["10.244.0.0/24", "fd00::/64"]}});
     first["metadata"]["name"] = "a".into();
     must(&admin, 201, "POST", NODES, &first).await;
-    let (second, path) = (node(&api, "b"), format!("{NODES}/b"));
+    let second = node(&api, "b");
+    let path = format!("{NODES}/b");
     let refusals = [
         (
             json!({"podCIDR": "10.244.0.128/25"}),
@@ -322,7 +322,8 @@ async fn read_pods(client: &LoopbackClient, query: &str, accept: &str) -> String
         .oneshot(request.expect("a request"))
         .await
         .expect("never fails");
-    let (mut body, mut text) = (reply.into_body(), String::new());
+    let mut body = reply.into_body();
+    let mut text = String::new();
     while !["foreign", "unbound", "secret-of-own"]
         .iter()
         .all(|part| text.contains(part))

@@ -40,10 +40,8 @@ async fn start(config: ApiServerConfig) -> (ApiServer, LoopbackClient) {
 /// Allows `guest` everything in the namespace `default` except `escalate`, and `builder` also that. Denies `staff` the
 /// namespace `kube-system`, and `banned` everything. Fails for the ConfigMap `broken`.
 fn decide(_: &http::request::Parts, review: &Value) -> (u16, Value) {
-    let (user, asked) = (
-        review["spec"]["user"].as_str().unwrap_or_default(),
-        &review["spec"]["resourceAttributes"],
-    );
+    let user = review["spec"]["user"].as_str().unwrap_or_default();
+    let asked = &review["spec"]["resourceAttributes"];
     let status = match (user, asked["namespace"].as_str().unwrap_or_default()) {
         _ if asked["name"] == "broken" => return (503, Value::Null),
         ("guest", "default") => json!({"allowed": asked["verb"] != "escalate"}),
@@ -59,10 +57,8 @@ fn decide(_: &http::request::Parts, review: &Value) -> (u16, Value) {
 
 /// A server that asks the webhook before RBAC, which allows `staff`, `banned` and `skipped` everything.
 async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&str) -> LoopbackClient) {
-    let (hook, folder) = (
-        Loopback::start(decide).await,
-        tempfile::tempdir().expect("a folder"),
-    );
+    let hook = Loopback::start(decide).await;
+    let folder = tempfile::tempdir().expect("a folder");
     let webhook = json!({
         "timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": failure_policy,
         "authorizedTTL": "1h", "unauthorizedTTL": "1h", "cacheAuthorizedRequests": is_cached,
@@ -103,11 +99,9 @@ async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&s
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_webhook_allows_and_denies_before_roles() {
     let (hook, client) = guarded("Deny", true).await;
-    let (guest, staff, system) = (
-        client("guest"),
-        client("staff"),
-        "/api/v1/namespaces/kube-system/configmaps",
-    );
+    let guest = client("guest");
+    let staff = client("staff");
+    let system = "/api/v1/namespaces/kube-system/configmaps";
     must(&client("skipped"), 200, "GET", system, NONE).await;
     assert_eq!(hook.count(), 0, "the match condition excludes this user");
     for _ in 0..2 {
@@ -151,7 +145,9 @@ async fn a_webhook_allows_and_denies_before_roles() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn every_check_of_a_request_asks_the_webhook() {
     let (hook, client) = guarded("NoOpinion", false).await;
-    let (guest, builder, staff) = (client("guest"), client("builder"), client("staff"));
+    let guest = client("guest");
+    let builder = client("builder");
+    let staff = client("staff");
     must(&staff, 404, "GET", &format!("{MAPS}/broken"), NONE).await;
     must(&guest, 500, "GET", &format!("{MAPS}/broken"), NONE).await;
     let before = hook.count();
@@ -194,7 +190,8 @@ async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, LoopbackClie
     let folder = tempfile::tempdir().expect("a folder");
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], \
         rules: [{level: Metadata, users: [admin, ann], resources: [{resources: [configmaps]}]}]}";
-    let (kubeconfig, wait_max) = (kubeconfig(folder.path(), hook), Duration::from_secs(3600));
+    let kubeconfig = kubeconfig(folder.path(), hook);
+    let wait_max = Duration::from_secs(3600);
     let settings = AuditWebhook {
         kubeconfig,
         buffer_max: 3,

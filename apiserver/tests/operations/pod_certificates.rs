@@ -35,10 +35,8 @@ async fn with_preview() -> (ApiServer, LoopbackClient) {
 
 /// A client who may write both kinds, and use one signer.
 async fn signer(api: &ApiServer, admin: &LoopbackClient, name: &str) -> LoopbackClient {
-    let (groups, resources) = (
-        ["certificates.k8s.io"],
-        ["clustertrustbundles", "podcertificaterequests/status"],
-    );
+    let groups = ["certificates.k8s.io"];
+    let resources = ["clustertrustbundles", "podcertificaterequests/status"];
     let rules = json!([
         {"apiGroups": groups, "resources": resources, "verbs": ["*"]},
         {"apiGroups": groups, "resources": ["signers"], "resourceNames": [format!("example.com/{name}")], "verbs": ["sign", "attest"]},
@@ -108,7 +106,8 @@ fn issued(key: &KeyPair, [start, refresh, end]: [i64; 3]) -> Value {
             .to_string()
     };
     let mut params = CertificateParams::default();
-    (params.not_before, params.not_after) = (date(start), date(end));
+    params.not_before = date(start);
+    params.not_after = date(end);
     json!({"status": {
         "conditions": [{"type": "Issued", "status": "True", "reason": "Issued", "message": "", "lastTransitionTime": text(0)}],
         "certificateChain": params.self_signed(key).expect("a certificate").pem(),
@@ -118,11 +117,10 @@ fn issued(key: &KeyPair, [start, refresh, end]: [i64; 3]) -> Value {
 
 #[tokio::test]
 async fn a_node_requests_and_reads_only_the_certificates_that_its_pods_mount() {
-    let ((api, admin), key) = (with_preview().await, KeyPair::generate().unwrap());
-    let (own, foreign) = (
-        request_of(&admin, "east", &key).await,
-        request_of(&admin, "west", &key).await,
-    );
+    let (api, admin) = with_preview().await;
+    let key = KeyPair::generate().unwrap();
+    let own = request_of(&admin, "east", &key).await;
+    let foreign = request_of(&admin, "west", &key).await;
     let node = api.local(
         UserInfo::authenticated("system:node:east", &["system:nodes"]),
         "test",
@@ -177,11 +175,10 @@ async fn a_node_requests_and_reads_only_the_certificates_that_its_pods_mount() {
 
 #[tokio::test]
 async fn only_the_signer_answers_and_only_once_with_a_certificate_that_fits() {
-    let ((api, admin), key) = (with_preview().await, KeyPair::generate().unwrap());
-    let (right, wrong) = (
-        signer(&api, &admin, "right").await,
-        signer(&api, &admin, "wrong").await,
-    );
+    let (api, admin) = with_preview().await;
+    let key = KeyPair::generate().unwrap();
+    let right = signer(&api, &admin, "right").await;
+    let wrong = signer(&api, &admin, "wrong").await;
     must(
         &admin,
         201,
@@ -233,10 +230,8 @@ async fn only_the_signer_answers_and_only_once_with_a_certificate_that_fits() {
 #[tokio::test]
 async fn a_bundle_has_only_cas_and_needs_the_permission_of_its_signer() {
     let (api, admin) = with_preview().await;
-    let (right, wrong) = (
-        signer(&api, &admin, "right").await,
-        signer(&api, &admin, "wrong").await,
-    );
+    let right = signer(&api, &admin, "right").await;
+    let wrong = signer(&api, &admin, "wrong").await;
     let [ca, leaf] = [IsCa::Ca(BasicConstraints::Unconstrained), IsCa::NoCa].map(|is_ca| {
         let mut params = CertificateParams::default();
         params.is_ca = is_ca;
@@ -281,10 +276,8 @@ async fn a_bundle_has_only_cas_and_needs_the_permission_of_its_signer() {
         &json!({"metadata": {"labels": {"live": "true"}}}),
     )
     .await;
-    let (settings, off) = (
-        "/api/v1/namespaces/kube-system/configmaps/kontiki-settings",
-        json!({"data": null}),
-    );
+    let settings = "/api/v1/namespaces/kube-system/configmaps/kontiki-settings";
+    let off = json!({"data": null});
     assert_says(
         &must(&admin, 422, "PATCH", settings, &off).await,
         "delete all clustertrustbundles",

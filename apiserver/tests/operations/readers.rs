@@ -32,7 +32,8 @@ async fn write(admin: &LoopbackClient, count: usize, letter: &str) -> u64 {
 
 /// The next events of a watch, each as its type and the name of its object.
 async fn events(body: &mut Incoming, count: usize) -> String {
-    let (mut bytes, mut lines) = (Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut lines = 0;
     while lines < count {
         let piece = body
             .frame()
@@ -61,9 +62,11 @@ async fn events(body: &mut Incoming, count: usize) -> String {
 #[tokio::test]
 async fn watches_that_are_not_read_hold_a_position() {
     let wire = NetworkedServer::start(1 << 30).await;
-    let (eve, ann) = (wire.account("eve").await, wire.account("ann").await);
+    let eve = wire.account("eve").await;
+    let ann = wire.account("ann").await;
     let last = write(&wire.admin, 2, "a").await;
-    let (mut client, mut unread) = (wire.http2().await, Vec::new());
+    let mut client = wire.http2().await;
+    let mut unread = Vec::new();
     for number in 0..100 {
         let from = if number % 10 == 0 { 0 } else { last };
         let opened = send(
@@ -103,8 +106,11 @@ async fn watches_that_are_not_read_hold_a_position() {
 #[tokio::test]
 async fn the_open_requests_of_a_party_take_an_eighth_of_the_memory() {
     let wire = NetworkedServer::start(8 * MIB).await;
-    let (eve, ann) = (wire.account("eve").await, wire.account("ann").await);
-    let (mut client, mut open, path) = (wire.http2().await, Vec::new(), format!("{MAPS}?watch=true"));
+    let eve = wire.account("eve").await;
+    let ann = wire.account("ann").await;
+    let mut client = wire.http2().await;
+    let mut open = Vec::new();
+    let path = format!("{MAPS}?watch=true");
     let refused = loop {
         let response = send(&mut client, request("GET", &eve, &path)).await;
         if response.status() != 200 {
@@ -124,7 +130,8 @@ async fn the_open_requests_of_a_party_take_an_eighth_of_the_memory() {
 #[tokio::test]
 async fn versions_that_only_a_list_keeps_count_for_its_party() {
     let wire = NetworkedServer::start(64 * MIB).await;
-    let (eve, mut client) = (wire.account("eve").await, wire.http2().await);
+    let eve = wire.account("eve").await;
+    let mut client = wire.http2().await;
     let first = write(&wire.admin, 8, "a").await;
     let mut lists = Vec::new();
     for _ in 0..3 {
@@ -238,7 +245,8 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
         json!(["m00"])
     );
     // The whole list exceeds the size of a document, so its fields are only counted: the metadata, and the items.
-    let (mut rest, mut fields) = (envelope.raw, 0);
+    let mut rest = envelope.raw;
+    let mut fields = 0;
     while let [_, after @ ..] = rest {
         let (digits, content) = after.split_at(after.iter().position(|byte| *byte < 0x80).unwrap() + 1);
         rest = &content[digits

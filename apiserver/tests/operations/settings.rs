@@ -183,10 +183,8 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
     ] {
         let spec =
             json!({"hostPID": true, "runtimeClassName": class, "containers": [{"name": "c", "image": "i"}]});
-        let (path, pod) = (
-            format!("/api/v1/namespaces/{namespace}/pods"),
-            json!({"metadata": {"generateName": "p"}, "spec": spec}),
-        );
+        let path = format!("/api/v1/namespaces/{namespace}/pods");
+        let pod = json!({"metadata": {"generateName": "p"}, "spec": spec});
         let (code, answer) = send(client, "POST", &path, &pod).await;
         assert_eq!(code, expected, "{namespace} {class:?}: {answer}");
         if code == 403 {

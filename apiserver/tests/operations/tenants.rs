@@ -207,7 +207,8 @@ async fn a_watch_may_begin_before_the_first_namespace_but_ends_with_it() {
 async fn an_undeleted_namespace_has_its_own_past_and_no_other() {
     let (api, admin) = server().await;
     let first = move_in(&api, &admin, "first").await;
-    let (old, own) = (write(&first, "early").await, write(&first, "late").await);
+    let old = write(&first, "early").await;
+    let own = write(&first, "late").await;
     move_out(&admin).await;
     let foreign = write(&move_in(&api, &admin, "second").await, "private").await;
     move_out(&admin).await;
@@ -275,7 +276,8 @@ async fn the_right_to_create_namespaces_does_not_open_their_past() {
 async fn a_node_reads_only_the_present_of_what_its_pods_need() {
     let (api, admin) = server().await;
     move_in(&api, &admin, "tenant").await;
-    let (old, present) = (write(&admin, "private").await, write(&admin, "needed").await);
+    let old = write(&admin, "private").await;
+    let present = write(&admin, "needed").await;
     must(
         &admin,
         201,
@@ -350,7 +352,8 @@ async fn pushed_images_come_back_only_with_their_own_namespace() {
     };
     move_in(&api, &admin, "first").await;
     let first = uid().await;
-    let (maps, name) = ("/api/v1/namespaces/kube-system/configmaps", prefix("shop") + "a");
+    let maps = "/api/v1/namespaces/kube-system/configmaps";
+    let name = prefix("shop") + "a";
     let record = json!(PushedImageRecord {
         namespace_uid: first.clone(),
         ..PushedImageRecord::default()

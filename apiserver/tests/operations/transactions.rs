@@ -69,7 +69,8 @@ async fn one_refused_item_leaves_everything_unchanged() {
     let (api, admin) = server().await;
     must(&admin, 201, "POST", MAPS, &map("taken", "1")).await;
     let changed = |object: Value, pointer: &str, value: Value| {
-        let (mut object, (parent, field)) = (object, pointer.rsplit_once('/').unwrap());
+        let mut object = object;
+        let (parent, field) = pointer.rsplit_once('/').unwrap();
         object.pointer_mut(parent).unwrap()[field] = value;
         object
     };
@@ -139,10 +140,8 @@ async fn one_refused_item_leaves_everything_unchanged() {
 #[tokio::test]
 async fn the_items_share_quotas_and_addresses() {
     let (_, admin) = server().await;
-    let (quotas, hard) = (
-        "/api/v1/namespaces/default/resourcequotas",
-        json!({"configmaps": "2"}),
-    );
+    let quotas = "/api/v1/namespaces/default/resourcequotas";
+    let hard = json!({"configmaps": "2"});
     must(
         &admin,
         201,
@@ -217,7 +216,8 @@ async fn concurrent_transactions_are_serializable() {
                 );
                 let side = |(at, change): (usize, i64)| {
                     let mut account = accounts[at % ACCOUNTS].clone();
-                    (account["apiVersion"], account["kind"]) = (json!("v1"), json!("ConfigMap"));
+                    account["apiVersion"] = json!("v1");
+                    account["kind"] = json!("ConfigMap");
                     account["data"]["value"] = json!((amount(&account) + change).to_string());
                     json!({"update": account})
                 };

@@ -39,7 +39,8 @@ impl NetworkedServer {
             certificate,
             client_roots: vec![authority.certificate().clone()],
         });
-        (config.memory_bytes, config.has_page) = (memory_bytes, true);
+        config.memory_bytes = memory_bytes;
+        config.has_page = true;
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .expect("a memory store opens");
@@ -60,7 +61,8 @@ impl NetworkedServer {
 
     /// Creates a namespace with the account `robot`, which has every permission. Returns its token.
     pub async fn account(&self, namespace: &str) -> String {
-        let (admin, named) = (&self.admin, |name: &str| json!({"metadata": {"name": name}}));
+        let admin = &self.admin;
+        let named = |name: &str| json!({"metadata": {"name": name}});
         let accounts = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
         must(admin, 201, "POST", "/api/v1/namespaces", &named(namespace)).await;
         must(admin, 201, "POST", &accounts, &named("robot")).await;

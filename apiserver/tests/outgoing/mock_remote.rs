@@ -48,10 +48,8 @@ impl MockRemote {
         let config = config
             .with_no_client_auth()
             .with_single_cert(vec![issued.certificate.clone()], issued.key());
-        let (tls, listener) = (
-            TlsAcceptor::from(Arc::new(config.expect("TLS and a port"))),
-            TcpListener::bind("127.0.0.1:0").await.expect("TLS and a port"),
-        );
+        let tls = TlsAcceptor::from(Arc::new(config.expect("TLS and a port")));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("TLS and a port");
         let far = Arc::new(Self {
             port: listener.local_addr().expect("an address").port(),
             authority: authority.certificate_pem(),
@@ -74,7 +72,8 @@ impl MockRemote {
     /// It closes a connection without the alert `close_notify`.
     async fn serve(self: Arc<Self>, tls: TlsAcceptor, stream: TcpStream) -> Option<()> {
         stream.set_nodelay(true).ok()?;
-        let (mut stream, mut is_reused) = (BufReader::new(tls.accept(stream).await.ok()?), false);
+        let mut stream = BufReader::new(tls.accept(stream).await.ok()?);
+        let mut is_reused = false;
         loop {
             let mut head = String::new();
             while !head.ends_with("\r\n\r\n") {

@@ -142,7 +142,8 @@ fn expect(found: &str, expected: &str, case: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_client_gives_the_answers_of_the_table() {
     let far = MockRemote::start().await;
-    let (server, extender) = (server(&far, &Value::Null).await, client(&far, &far.url("")));
+    let server = server(&far, &Value::Null).await;
+    let extender = client(&far, &far.url(""));
     let admin = server
         .api
         .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
@@ -220,14 +221,10 @@ async fn the_login_of_a_url_becomes_a_header() {
 /// Starts a proxy for HTTP and SOCKS5 that connects the login `me:secret` and the host `far.invalid` to a port of loopback.
 /// Returns its address, and the number of its connections.
 async fn proxy_to(port: u16) -> (String, Arc<AtomicUsize>) {
-    let (listener, count) = (
-        TcpListener::bind("127.0.0.1:0").await.expect("a port"),
-        Arc::new(AtomicUsize::new(0)),
-    );
-    let (address, counted) = (
-        listener.local_addr().expect("an address").to_string(),
-        count.clone(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let count = Arc::new(AtomicUsize::new(0));
+    let address = listener.local_addr().expect("an address").to_string();
+    let counted = count.clone();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             counted.fetch_add(1, Ordering::Relaxed);

@@ -82,7 +82,8 @@ pub(super) async fn served(connection: &mut LoadConnection, plural: &str) -> any
 async fn served_now(connection: &mut LoadConnection, plural: &str) -> anyhow::Result<Duration> {
     /// Time after which a definition counts as not served.
     const WAIT_MAX: Duration = Duration::from_secs(60);
-    let (began, list) = (Instant::now(), EncodedRequest::get(collection(plural)));
+    let began = Instant::now();
+    let list = EncodedRequest::get(collection(plural));
     loop {
         match connection.send(&list).await {
             Ok(_) => return Ok(began.elapsed()),
@@ -104,7 +105,8 @@ pub(super) fn collection(plural: &str) -> String {
 }
 
 fn define(plural: &str) -> EncodedRequest {
-    let (kind, group) = (plural.trim_end_matches('s'), group(plural));
+    let kind = plural.trim_end_matches('s');
+    let group = group(plural);
     let body = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": format!("{plural}.{group}")},

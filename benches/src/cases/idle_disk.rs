@@ -30,10 +30,8 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
         table.skipped(ROWS[0], &why);
         return Ok(());
     }
-    let (disk, image) = (
-        LoopDisk::make(DISK_MEBIBYTES)?,
-        tests::local::images()?.join("busybox.tar"),
-    );
+    let disk = LoopDisk::make(DISK_MEBIBYTES)?;
+    let image = tests::local::images()?.join("busybox.tar");
     let (cluster, _) = StartedCluster::create_in(
         &disk.root(),
         &options.kontiki,
@@ -48,7 +46,8 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
         .trim()
         .parse()?;
     let written = || Ok::<_, anyhow::Error>([disk.written_bytes()?, tests::meter::written_bytes(pid)?]);
-    let (before, began) = (written()?, Instant::now());
+    let before = written()?;
+    let began = Instant::now();
     tokio::time::sleep(if options.quick { QUICK } else { WATCHED }).await;
     let days = began.elapsed().as_secs_f64() / 86_400.0;
     for ((row, before), after) in ROWS.into_iter().zip(before).zip(written()?) {

@@ -116,12 +116,14 @@ async fn in_rounds(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow
         )
     };
     let mut clients = LoadClients::connect(&subject.target, CLIENTS).await?;
-    let (mut cpu_ms, mut writes) = (0.0, 0.0);
+    let mut cpu_ms = 0.0;
+    let mut writes = 0.0;
     for round in 0..ROUNDS {
         let indexes = round * OPERATIONS..round * OPERATIONS + count;
         let calls = indexes.clone().map(|index| specimen.create(index)).collect();
         subject.hand_over().await?;
-        let (before, meter) = (revision().await?, CpuMeter::start(&subject.pids)?);
+        let before = revision().await?;
+        let meter = CpuMeter::start(&subject.pids)?;
         clients.send(calls).await?;
         subject.hand_over().await?;
         cpu_ms += meter.read()?.cpu_ms;

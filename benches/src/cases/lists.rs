@@ -71,7 +71,8 @@ fn row(table: &mut ResultTable, case: &str, outcome: &LoadResult, count: usize) 
 async fn in_pages(subject: &ServerUnderTest, path: &str, count: usize) -> anyhow::Result<LoadResult> {
     let mut connection = subject.target.connect().await?;
     let meter = CpuMeter::start(&subject.pids)?;
-    let (mut delays, mut bytes) = (Vec::new(), 0);
+    let mut delays = Vec::new();
+    let mut bytes = 0;
     for _ in 0..count {
         let sent = Instant::now();
         bytes += all_pages(&mut connection, path).await?;

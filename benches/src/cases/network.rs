@@ -70,7 +70,8 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
     let own = [std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?
         .trim()
         .parse()?];
-    let (other, turns) = ([nginx.0.id()], if options.quick { 1 } else { 5 });
+    let other = [nginx.0.id()];
+    let turns = if options.quick { 1 } else { 5 };
     create_ingresses(&mut api, 0..10).await?;
     let protocols = [
         ("wrk", "http", [80, 8080]),
@@ -210,10 +211,8 @@ async fn create_objects(api: &mut LoadConnection, folder: &Path) -> Result<()> {
         "openssl failed"
     );
     let [chain, key] = ["crt", "key"].map(|name| std::fs::read_to_string(folder.join(name)));
-    let (web, pair) = (
-        json!({"name": "web"}),
-        json!({"tls.crt": chain?, "tls.key": key?}),
-    );
+    let web = json!({"name": "web"});
+    let pair = json!({"tls.crt": chain?, "tls.key": key?});
     let subsets = json!([{"addresses": [{"ip": "172.30.0.254"}], "ports": [{"port": 8000}]}]);
     let stubs = json!({"stubDomains": json!({"corp.example": [STUB]}).to_string()});
     for (path, object) in [
@@ -275,7 +274,9 @@ async fn create(api: &mut LoadConnection, path: &str, object: &serde_json::Value
 fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(MeterReading, u32)> {
     setns(File::open(host)?, CloneFlags::CLONE_NEWNET)?;
     // The resolver recognizes loopback as quickly as the address of a pod.
-    let (client, stub, mut packet) = (UdpSocket::bind("127.0.0.1:0")?, UdpSocket::bind(STUB)?, [0; 512]);
+    let client = UdpSocket::bind("127.0.0.1:0")?;
+    let stub = UdpSocket::bind(STUB)?;
+    let mut packet = [0; 512];
     client.connect("172.30.0.1:10053")?;
     [&client, &stub]
         .iter()
@@ -289,7 +290,8 @@ fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(MeterRea
     client.send(&query)?;
     if let Ok((length, from)) = stub.recv_from(&mut packet) {
         // A reply with one record, which is valid for a minute.
-        (packet[2], packet[7]) = (0x81, 1);
+        packet[2] = 0x81;
+        packet[7] = 1;
         stub.send_to(
             &[
                 &packet[..length],

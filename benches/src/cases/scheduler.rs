@@ -63,20 +63,20 @@ async fn measure(
         closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
     }
     subject.settle().await?;
-    let (pods, count) = (
-        objects::collection(objects::NAMESPACE, "pods"),
-        workload.awaited(),
-    );
+    let pods = objects::collection(objects::NAMESPACE, "pods");
+    let count = workload.awaited();
     let watch = EncodedRequest::get(format!(
         "{pods}?watch=true&resourceVersion=0&labelSelector=measured&fieldSelector=spec.nodeName!%3D"
     ));
     let bound = async {
         // Upstream ends a watch that falls behind. A new one begins with the pods that are bound already.
-        let (mut seen, mut progressed) = (0, Instant::now());
+        let mut seen = 0;
+        let mut progressed = Instant::now();
         while seen < count {
             let now_seen = added(subject, &watch, count).await?;
             if now_seen > seen {
-                (seen, progressed) = (now_seen, Instant::now());
+                seen = now_seen;
+                progressed = Instant::now();
             }
             ensure!(
                 progressed.elapsed() < STALL_MAX,
@@ -85,7 +85,8 @@ async fn measure(
         }
         anyhow::Ok(())
     };
-    let (calls, meter) = (workload.pods(), CpuMeter::start(&subject.pids)?);
+    let calls = workload.pods();
+    let meter = CpuMeter::start(&subject.pids)?;
     let (mut outcome, ()) =
         tokio::try_join!(closed_loop(&subject.target, &subject.pids, CLIENTS, calls), bound)?;
     outcome.reading = meter.read()?;
@@ -102,7 +103,9 @@ async fn added(subject: &ServerUnderTest, watch: &EncodedRequest, count: usize) 
         "the watch of pods was answered with {}",
         answer.status()
     );
-    let (mut body, mut text, mut added) = (answer.into_body(), String::new(), 0);
+    let mut body = answer.into_body();
+    let mut text = String::new();
+    let mut added = 0;
     while added < count
         && let Ok(Some(frame)) = tokio::time::timeout(STALL_MAX, body.frame()).await
     {

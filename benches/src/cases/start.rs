@@ -109,13 +109,11 @@ impl<'a> StartedCluster<'a> {
     }
 
     pub(super) fn create_in(folder: &Path, kontiki: &'a Path, flags: &[&str]) -> anyhow::Result<(Self, f64)> {
-        let (cluster, began) = (
-            Self {
-                kontiki,
-                data: tempfile::tempdir_in(folder)?,
-            },
-            Instant::now(),
-        );
+        let cluster = Self {
+            kontiki,
+            data: tempfile::tempdir_in(folder)?,
+        };
+        let began = Instant::now();
         cluster.run("create", flags)?;
         Ok((cluster, began.elapsed().as_secs_f64()))
     }

@@ -50,7 +50,8 @@ pub(super) async fn backups(
 ) -> anyhow::Result<()> {
     let files = (files * options.volume_percent / if options.quick { 1000 } else { 100 }).max(1);
     let directory = tempfile::tempdir()?;
-    let (volume, theirs) = (directory.path().join("volume"), directory.path().join("restic"));
+    let volume = directory.path().join("volume");
+    let theirs = directory.path().join("restic");
     let restic = |verb: &str| {
         let mut command = tokio::process::Command::new("restic");
         command
@@ -66,10 +67,8 @@ pub(super) async fn backups(
         table.skipped(name, "restic is not installed");
         return Ok(());
     }
-    let (storage, key) = (
-        [Arc::new(Directory(directory.path().join("kontiki"))) as _],
-        RepositoryKey::derive(PASSWORD, name),
-    );
+    let storage = [Arc::new(Directory(directory.path().join("kontiki"))) as _];
+    let key = RepositoryKey::derive(PASSWORD, name);
     let init = WorkerJob::Maintain {
         key: key.clone(),
         task: RepositoryTask::Init {
@@ -134,10 +133,8 @@ pub(super) async fn backups(
 /// The cost of a child process and of this one, until the work is done and the child is gone.
 async fn measure<T>(pid: Option<u32>, work: impl Future<Output = T>) -> anyhow::Result<(T, ProcessCost)> {
     const INTERVAL: Duration = Duration::from_millis(50);
-    let (path, before) = (
-        format!("/proc/{}/status", pid.context("the process has ended")?),
-        cpu_seconds()?,
-    );
+    let path = format!("/proc/{}/status", pid.context("the process has ended")?);
+    let before = cpu_seconds()?;
     let mut peak_kib = 0.0;
     let watch = async {
         while let Ok(status) = fs::read_to_string(&path) {

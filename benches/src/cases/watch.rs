@@ -79,7 +79,8 @@ pub(super) async fn fan_out(subject: &ServerUnderTest, table: &mut ResultTable) 
 }
 
 async fn open(subject: &ServerUnderTest, path: &str) -> anyhow::Result<Vec<Incoming>> {
-    let (connections, watchers) = (subject.scaled(CONNECTIONS), subject.scaled(WATCHERS));
+    let connections = subject.scaled(CONNECTIONS);
+    let watchers = subject.scaled(WATCHERS);
     let mut streams = Vec::with_capacity(watchers);
     for _ in 0..connections {
         let mut connection = subject.target.connect().await?;

@@ -192,7 +192,8 @@ impl SimulatedCluster {
 
     /// Waits until the status and the endpoints of the first Deployment, which is one of the largest, show all its pods.
     pub(super) async fn verify(&self) -> Result<()> {
-        let (first, began) = (&self.applications[0], Instant::now());
+        let first = &self.applications[0];
+        let began = Instant::now();
         let endpoints = objects::collection(&first.namespace, "endpoints");
         loop {
             let status =
@@ -295,7 +296,8 @@ pub(super) async fn until<T: PartialEq + std::fmt::Debug>(
     wanted: T,
     read: impl Fn() -> T,
 ) -> Result<()> {
-    let (mut last, mut changed) = (read(), Instant::now());
+    let mut last = read();
+    let mut changed = Instant::now();
     while last != wanted {
         ensure!(
             changed.elapsed() < STALL_MAX,
@@ -304,7 +306,8 @@ pub(super) async fn until<T: PartialEq + std::fmt::Debug>(
         tokio::time::sleep(POLL_EVERY).await;
         let now = read();
         if now != last {
-            (last, changed) = (now, Instant::now());
+            last = now;
+            changed = Instant::now();
         }
     }
     Ok(())

@@ -129,10 +129,8 @@ fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
     let upstream = UpstreamControlPlane::for_scale(binaries, &node::token_file(load.nodes))?;
     let (admin, anonymous) = targets(kubeconfig::read(&upstream.kubeconfig)?)?;
     runtime()?.block_on(async {
-        let (cluster, mut figures) = (
-            SimulatedCluster::start(admin, [anonymous].into(), load).await?,
-            ScaleResults::default(),
-        );
+        let cluster = SimulatedCluster::start(admin, [anonymous].into(), load).await?;
+        let mut figures = ScaleResults::default();
         measure(
             &cluster,
             &upstream.processes(),
@@ -179,14 +177,16 @@ fn of_kontiki(program: &Path, count: usize, load: ScaleLoad) -> Result<ScaleResu
 }
 
 async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> Result<ScaleResults> {
-    let (mut anonymous, mut figures) = (Vec::new(), ScaleResults::default());
+    let mut anonymous = Vec::new();
+    let mut figures = ScaleResults::default();
     for host in 0..count {
         start(servers, host).await?;
         anonymous.push(servers.targets(host)?.1);
     }
     let has_many_nodes = load.nodes >= 100;
     let mut cluster = SimulatedCluster::start(servers.targets(0)?.0, anonymous.into(), load).await?;
-    let (pids, stored) = (servers.pids(), stored_kb(&cluster).await?);
+    let pids = servers.pids();
+    let stored = stored_kb(&cluster).await?;
     if has_many_nodes {
         let meter = CpuMeter::start(&pids)?;
         tokio::time::sleep(IDLE_TIME).await;
@@ -216,7 +216,8 @@ async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> R
     add_one_pod(&cluster, &mut figures).await?;
     cluster.admin = servers.targets((leader + 1) % count)?.0;
     kill(servers, leader, &cluster, &mut figures).await?;
-    let (pids, began) = (servers.pids(), Instant::now());
+    let pids = servers.pids();
+    let began = Instant::now();
     figures.add("kill -9: memory, MB", rss_mb(&pids)?);
     cluster.delete().await?;
     figures.add("deletion: seconds", began.elapsed().as_secs_f64());
@@ -242,7 +243,8 @@ async fn measure(
     step: impl Future<Output = Result<usize>>,
     figures: &mut ScaleResults,
 ) -> Result<()> {
-    let (revision, meter) = (cluster.revision().await?, CpuMeter::start(pids)?);
+    let revision = cluster.revision().await?;
+    let meter = CpuMeter::start(pids)?;
     let pods = real(step.await?);
     figures.add(&format!("{name}: seconds"), meter.read()?.wall.as_secs_f64());
     cluster.settle().await?;
@@ -285,7 +287,9 @@ async fn add_one_pod(cluster: &SimulatedCluster, figures: &mut ScaleResults) -> 
         anyhow::Ok(std::str::from_utf8(&page)?.lines().find_map(sample))
     };
     // The metrics of the address ranges visit each node, so reading the counter increases it.
-    let (earlier, before, began) = (visited().await?, visited().await?, Instant::now());
+    let earlier = visited().await?;
+    let before = visited().await?;
+    let began = Instant::now();
     cluster.add_pod("single").await?;
     figures.add(
         "one more pod: ms until it runs",
@@ -310,7 +314,8 @@ async fn kill(
     figures: &mut ScaleResults,
 ) -> Result<()> {
     let refused = || real(cluster.tally.refused_renewals.load(Relaxed));
-    let (before, began) = (refused(), Instant::now());
+    let before = refused();
+    let began = Instant::now();
     servers.kill(leader)?;
     if servers.pids().is_empty() {
         servers.start(leader)?;

@@ -92,11 +92,10 @@ impl HollowNode {
         let watch = |selection| {
             ResumingWatch::new(format!("/api/v1/{selection}%3D{}", self.name), self.tally.clone())
         };
-        let (mut of_pods, mut of_node) = (
-            watch("pods?fieldSelector=spec.nodeName"),
-            watch("nodes?fieldSelector=metadata.name"),
-        );
-        let (mut pods, mut is_registered) = (RunningPods::default(), false);
+        let mut of_pods = watch("pods?fieldSelector=spec.nodeName");
+        let mut of_node = watch("nodes?fieldSelector=metadata.name");
+        let mut pods = RunningPods::default();
+        let mut is_registered = false;
         for server in servers.iter().cycle().skip(self.number % servers.len()) {
             // A failure that lasts stops the progress of the test, which reports it.
             let _: Result<_> = async {
@@ -141,7 +140,8 @@ impl HollowNode {
     }
 
     async fn renew(&self, mut connection: LoadConnection) -> Result<()> {
-        let (path, mut version) = (format!("{LEASES}/{}", self.name), Value::Null);
+        let path = format!("{LEASES}/{}", self.name);
+        let mut version = Value::Null;
         tokio::time::sleep(self.share_of(RENEW_EVERY)).await;
         loop {
             let is_read = version.is_null();
@@ -174,10 +174,8 @@ impl HollowNode {
             let is_ready = watch.next::<PodOrNode>(&mut connection).await?.status.is_ready();
             if was_ready && !is_ready {
                 self.tally.lost.fetch_add(1, Relaxed);
-                let (path, patch) = (
-                    format!("/api/v1/nodes/{}/status", self.name),
-                    json!({ "status": node_status() }),
-                );
+                let path = format!("/api/v1/nodes/{}/status", self.name);
+                let patch = json!({ "status": node_status() });
                 connection
                     .settle(&EncodedRequest::with_body(
                         Method::PATCH,

@@ -26,7 +26,8 @@ impl ServerProcesses {
     pub(super) fn new(program: &Path, count: usize, tokens: &str) -> Result<Self> {
         let folder = TempDir::new()?;
         std::fs::write(folder.path().join("tokens"), tokens)?;
-        let (processes, hosts) = ((0..count).map(|_| None).collect(), Hosts::make(count + 1)?);
+        let processes = (0..count).map(|_| None).collect();
+        let hosts = Hosts::make(count + 1)?;
         Ok(Self {
             program: program.to_owned(),
             processes,

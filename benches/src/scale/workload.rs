@@ -54,7 +54,8 @@ impl ScaleApplication {
     }
 
     pub(super) fn create(&self) -> Vec<EncodedRequest> {
-        let (name, selector) = (&self.name, json!({ "app": self.name }));
+        let name = &self.name;
+        let selector = json!({ "app": self.name });
         let pod: Value = serde_json::from_slice(&objects::pod(name)).expect("a pod");
         let template = json!({
             "metadata": { "labels": { "app": name, "team": "scale", ROUND: "0" } },

@@ -14,9 +14,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut findings = Vec::new();
     for (resource, (listed, items)) in last_lists(timeline) {
         for call in timeline.calls.values() {
-            let (Some(write), Some((answered, SimResponse::Applied { first, .. }))) =
-                (call.write(), &call.answer)
-            else {
+            let Some(write) = call.write() else {
+                continue;
+            };
+            let Some((answered, SimResponse::Applied { first, .. })) = &call.answer else {
                 continue;
             };
             if *answered > listed {
@@ -59,9 +60,10 @@ pub(super) type RequestedList<'a> = (usize, &'a [(SimKey, SimVersion)]);
 pub(super) fn last_lists(timeline: &Timeline) -> BTreeMap<&'static str, RequestedList<'_>> {
     let mut last: BTreeMap<&'static str, RequestedList<'_>> = BTreeMap::new();
     for call in timeline.calls.values() {
-        let (SimRequest::List(resource), Some((_, SimResponse::Listed { items, .. }))) =
-            (&call.action, &call.answer)
-        else {
+        let SimRequest::List(resource) = &call.action else {
+            continue;
+        };
+        let Some((_, SimResponse::Listed { items, .. })) = &call.answer else {
             continue;
         };
         if last.get(resource).is_none_or(|(before, _)| *before < call.called) {

@@ -15,7 +15,8 @@ type LeadershipStart = (usize, u64);
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut findings = Vec::new();
     let mut terms: Vec<LeadershipStart> = Vec::new();
-    let (mut leaders, mut last) = (BTreeMap::new(), BTreeMap::new());
+    let mut leaders = BTreeMap::new();
+    let mut last = BTreeMap::new();
     for (index, timed) in evidence.trace.iter().enumerate() {
         let TraceEvent::Leads { computer, term } = timed.event else {
             continue;
@@ -46,7 +47,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
 }
 
 fn fenced(evidence: &Evidence<'_>, terms: &[LeadershipStart], call: &TracedCall) -> Option<TraceFinding> {
-    let (fence, (index, answer)) = (call.write()?.fence?, call.answer.as_ref()?);
+    let fence = call.write()?.fence?;
+    let (index, answer) = call.answer.as_ref()?;
     evidence.examined();
     let possible = possible(terms, call.called, *index);
     match answer {

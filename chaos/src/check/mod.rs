@@ -108,7 +108,8 @@ pub fn promises() -> impl Iterator<Item = &'static str> {
 
 /// Runs all checks on a trace.
 pub fn all(trace: &[TimedEvent], plan: &SimPlan, tally: &mut SimTally) -> Vec<TraceViolation> {
-    let (timeline, segments) = (Timeline::of(trace), segments(trace));
+    let timeline = Timeline::of(trace);
+    let segments = segments(trace);
     let evidence = Evidence {
         trace,
         timeline,

@@ -43,9 +43,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
 
 /// A list at an earlier revision must contain exactly the objects at that revision.
 fn old_list(timeline: &Timeline, call: &TracedCall) -> Vec<TraceFinding> {
-    let (SimRequest::ListAt(resource, wanted), Some((index, SimResponse::Listed { at, items }))) =
-        (&call.action, &call.answer)
-    else {
+    let SimRequest::ListAt(resource, wanted) = &call.action else {
+        return Vec::new();
+    };
+    let Some((index, SimResponse::Listed { at, items })) = &call.answer else {
         return Vec::new();
     };
     let mut findings = Vec::new();

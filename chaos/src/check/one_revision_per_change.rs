@@ -18,7 +18,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
 }
 
 fn acknowledged(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFinding> {
-    let (write, (index, answer)) = (call.write()?, call.answer.as_ref()?);
+    let write = call.write()?;
+    let (index, answer) = call.answer.as_ref()?;
     let SimResponse::Applied {
         first,
         last,
@@ -27,7 +28,8 @@ fn acknowledged(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFindi
     else {
         return None;
     };
-    let (number, steps) = (call.number, write.steps.len() as u64);
+    let number = call.number;
+    let steps = write.steps.len() as u64;
     evidence.examined();
     let before = evidence.timeline.observed_before(call.called);
     if *first <= before {

@@ -133,10 +133,8 @@ impl Timeline {
 
     /// Checks that a reader may have found this version at a revision. Fails with a description of the difference.
     pub fn agrees(&self, key: &SimKey, at: u64, found: Option<SimVersion>) -> Result<(), String> {
-        let (known, shown) = (
-            self.state(key, at),
-            found.map_or("nothing".into(), |found| found.to_string()),
-        );
+        let known = self.state(key, at);
+        let shown = found.map_or("nothing".into(), |found| found.to_string());
         match (known, found) {
             (TracedObjectState::Unclear, _) | (TracedObjectState::Absent, None) => Ok(()),
             (TracedObjectState::Present(known), Some(found)) if known == found => Ok(()),
@@ -185,7 +183,9 @@ impl Timeline {
                 action,
                 ..
             } => {
-                let (number, computer, action) = (*call, *computer, action.clone());
+                let number = *call;
+                let computer = *computer;
+                let action = action.clone();
                 self.calls.insert(
                     number,
                     TracedCall {

@@ -18,7 +18,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
 fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
-    let (mut last, mut end) = (segment.after, 0);
+    let mut last = segment.after;
+    let mut end = 0;
     let mut delivered = BTreeSet::new();
     for (index, report) in &segment.reports {
         let WatchReport::Changes(changes) = report else {

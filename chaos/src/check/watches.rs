@@ -43,7 +43,9 @@ pub(super) fn segments(trace: &[TimedEvent]) -> Vec<WatchSegment> {
             TraceEvent::WatchOpened {
                 watch, scope, after, ..
             } => {
-                let (watch, scope, after) = (*watch, *scope, *after);
+                let watch = *watch;
+                let scope = *scope;
+                let after = *after;
                 segments.insert(
                     watch,
                     WatchSegment {

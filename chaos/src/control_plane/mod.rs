@@ -69,7 +69,8 @@ async fn simulate(seed: u64, bug: Option<ClusterBug>) -> Result<Vec<HistoryEntry
     );
     client.pause_min_ms = PAUSE_MIN_MS;
     let nodes = FakeNodes::start(client.fork(), controller_runtime::clock::now);
-    let (mut workloads, mut draw) = (ChaosWorkload::all(), stream.named("workloads", 0));
+    let mut workloads = ChaosWorkload::all();
+    let mut draw = stream.named("workloads", 0);
     workloads.retain(|workload| !workload.needs_hosts());
     workloads.sort_by_cached_key(|workload| (bug.is_none_or(|bug| bug.breaks().0 != *workload), draw.draw()));
     let history = client.history.clone();

@@ -128,7 +128,8 @@ async fn serve(computer: SimComputer, serving: watch::Sender<RunningApiServer>, 
 async fn follow_leadership(api: &ApiServer, store: &SimStore, is_fenced: bool) {
     let mut leadership = store.store().leadership();
     loop {
-        let (term, until) = (*leadership.borrow_and_update(), store.power().child_token());
+        let term = *leadership.borrow_and_update();
+        let until = store.power().child_token();
         if let Some(term) = term {
             lead(api, term.0, is_fenced, &until);
         }
@@ -157,10 +158,8 @@ fn lead(api: &ApiServer, term: u64, is_fenced: bool, until: &CancellationToken) 
         term: Some(term),
         ..controllers::ControllerOptions::new("authority".to_owned())
     };
-    let (config, metrics) = (
-        controllers::scheduler::SchedulerConfig::default(),
-        options.metrics.clone(),
-    );
+    let config = controllers::scheduler::SchedulerConfig::default();
+    let metrics = options.metrics.clone();
     tokio::spawn(controllers::run(client, options, until.clone()));
     tokio::spawn(controllers::scheduler::run(
         client,

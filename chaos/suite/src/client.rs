@@ -89,7 +89,8 @@ impl WorkloadClient {
     }
 
     async fn send_within(&mut self, request: WorkloadRequest, limit: Duration) -> RecordedResponse {
-        let (began, server) = (self.history.now(), self.server);
+        let began = self.history.now();
+        let server = self.server;
         let reply = timeout(limit, self.servers.send(server, request))
             .await
             .unwrap_or(Err(NoReplyError::Unanswered));

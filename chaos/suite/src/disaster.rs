@@ -74,7 +74,8 @@ pub async fn inject(
         "latest".to_owned()
     };
     let _server = restore(bed, kontiki, &at)?;
-    let (from, to) = (&bed.clients[..1], std::slice::from_ref(&bed.spare));
+    let from = &bed.clients[..1];
+    let to = std::slice::from_ref(&bed.spare);
     client.servers = Arc::new(RemoteServers::new(ApiAccess::read(&bed.kubeconfig())?, from, to));
     let list = timeout(STEP_MAX, client.insist(WorkloadRequest::get(OBJECTS), Some(0))).await;
     let list = list.context("the restored server does not answer")?;

@@ -84,10 +84,8 @@ impl FakeNodes {
     /// Starts the container of a pod, and returns what the API has to learn.
     fn sync(&self, pod: &Value, now: Timestamp) -> Option<WorkloadRequest> {
         pod["spec"]["nodeName"].as_str()?;
-        let (uid, namespace) = (
-            pod["metadata"]["uid"].as_str()?,
-            pod["metadata"]["namespace"].as_str()?,
-        );
+        let uid = pod["metadata"]["uid"].as_str()?;
+        let namespace = pod["metadata"]["namespace"].as_str()?;
         let path = format!("/api/v1/namespaces/{namespace}/pods/{}", name(pod));
         if is_deleted(pod) {
             let body = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}});

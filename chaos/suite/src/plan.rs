@@ -208,7 +208,8 @@ pub fn in_turn(faults: &[ClusterFault], seed: u64) -> Vec<ScheduledFault> {
 
 /// Schedules the faults in rounds of random order, so that each is installed equally often.
 pub fn schedule(faults: &[ClusterFault], time_ms: u64, seed: u64) -> Vec<ScheduledFault> {
-    let (mut random, mut steps) = (Random(seed), Vec::new());
+    let mut random = Random(seed);
+    let mut steps = Vec::new();
     let (mild, severe): (Vec<ClusterFault>, Vec<ClusterFault>) =
         faults.iter().partition(|fault| fault.is_mild());
     let interval_ms = if faults.iter().any(|fault| fault.stops_a_host()) {

@@ -61,7 +61,8 @@ pub async fn play(
     faults.await?;
     history.since(began, EntryOutcome::Ok, HistoryFact::Load);
     client.over.cancel();
-    let (healed, deadline) = (history.now(), Instant::now() + PHASE_MAX);
+    let healed = history.now();
+    let deadline = Instant::now() + PHASE_MAX;
     for (workload, task) in workloads.iter().zip(running) {
         let ended = timeout_at(deadline, task).await.ok().transpose()?;
         let outcome = if ended.is_some() {

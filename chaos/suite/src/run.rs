@@ -151,7 +151,10 @@ async fn load(bed: &Arc<Testbed>, plan: &ChaosPlan, stop: &CancellationToken) ->
         .map(|kontiki| disaster::prepare(bed, kontiki))
         .transpose()?;
     let nemesis = {
-        let (bed, plan, history, stop) = (bed.clone(), plan.clone(), client.history.clone(), stop.clone());
+        let bed = bed.clone();
+        let plan = plan.clone();
+        let history = client.history.clone();
+        let stop = stop.clone();
         move || {
             Nemesis {
                 bed: &bed,
@@ -163,7 +166,8 @@ async fn load(bed: &Arc<Testbed>, plan: &ChaosPlan, stop: &CancellationToken) ->
             .run()
         }
     };
-    let (history, last) = (client.history.clone(), client.fork());
+    let history = client.history.clone();
+    let last = client.fork();
     let installing = tokio::sync::Mutex::new(());
     let faults = async {
         let _installing = installing.lock().await;

@@ -27,7 +27,8 @@ fn reduce<T>(
         // From the end, because what follows a violation is not its cause.
         let mut end = list(plan).len();
         while end > 0 {
-            let (mut candidate, start) = (plan.clone(), end.saturating_sub(size));
+            let mut candidate = plan.clone();
+            let start = end.saturating_sub(size);
             list(&mut candidate).drain(start..end);
             close_gaps(&mut candidate);
             if list(&mut candidate).len() >= length_min && fails(&candidate)? {
@@ -42,7 +43,8 @@ fn reduce<T>(
 
 /// Shortens the times without faults. Faults that overlap keep their distance.
 fn close_gaps(plan: &mut ChaosPlan) {
-    let (mut healed_ms, mut saved_ms) = (0, 0);
+    let mut healed_ms = 0;
+    let mut saved_ms = 0;
     for step in &mut plan.steps {
         saved_ms = saved_ms.max(step.at_ms.saturating_sub(healed_ms + MARGIN_MS));
         step.at_ms = step.at_ms.saturating_sub(saved_ms);

@@ -20,7 +20,8 @@ const IDLE: Duration = Duration::from_secs(5);
 #[test]
 fn a_cluster_works_with_round_trips_of_120_to_240_ms() {
     let ((), panics) = sim::simulate(1, async {
-        let (seed, recorder) = (RandomStream::new(1), TraceRecorder::begin());
+        let seed = RandomStream::new(1);
+        let recorder = TraceRecorder::begin();
         let plan = Arc::new(SimPlan {
             members: 3,
             network_ms: 0,

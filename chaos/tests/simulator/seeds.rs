@@ -12,7 +12,8 @@ const SEEDS: std::ops::RangeInclusive<u64> = 1..=200;
 #[test]
 fn the_store_keeps_its_promises() {
     let mut failed = Vec::new();
-    let (mut events, mut tally) = (0, SimTally::default());
+    let mut events = 0;
+    let mut tally = SimTally::default();
     sim::run_all(SEEDS, None, None, |run| {
         events += run.trace.len();
         tally.merge(&run.tally);
@@ -132,7 +133,8 @@ fn how_many_run_at_a_time_changes_nothing() {
 #[test]
 fn the_same_seed_gives_the_same_bytes() {
     for seed in [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 1 << 40] {
-        let (first, second) = (sim::run(seed, None), sim::run(seed, None));
+        let first = sim::run(seed, None);
+        let second = sim::run(seed, None);
         assert_eq!(
             trace::render(&first.trace),
             trace::render(&second.trace),

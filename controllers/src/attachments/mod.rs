@@ -109,7 +109,8 @@ pub(crate) fn start(
     pods: &Cache<Pod>,
     nodes: &Cache<Node>,
 ) {
-    let (queue, client) = (WorkQueue::new(), starter.client("attachdetach-controller"));
+    let queue = WorkQueue::new();
+    let client = starter.client("attachdetach-controller");
     let caches = AttachDetachCaches {
         storage: storage.clone(),
         pods: pods.clone(),
@@ -180,7 +181,9 @@ impl Reconcile for AttachDetachController {
         let mut nodes: BTreeSet<&str> = pods.map(|pod| pod.spec.node_name.as_str()).collect();
         let outdated = caches.listing_without_attachment(&disk);
         nodes.extend(disk.attachments.keys().chain(&outdated).map(String::as_str));
-        let (mut wait, mut retries, mut holders) = (None, false, disk.holders.clone());
+        let mut wait = None;
+        let mut retries = false;
+        let mut holders = disk.holders.clone();
         // A failure on one node delays no other node.
         let mut result = Ok(());
         for name in nodes {
@@ -213,7 +216,8 @@ impl Reconcile for AttachDetachController {
 
 impl AttachDetachCaches {
     fn listen(&self, queue: &WorkQueue) {
-        let (all, due) = (self.clone(), queue.clone());
+        let all = self.clone();
+        let due = queue.clone();
         self.storage.volumes.on_change(move |change| {
             all.disks
                 .update(change.old.map(|old| &old.tree), change.new.map(|new| &new.tree));
@@ -221,7 +225,8 @@ impl AttachDetachCaches {
                 all.queue_disk(&due, &disk::names(&volume.tree));
             }
         });
-        let (all, due) = (self.clone(), queue.clone());
+        let all = self.clone();
+        let due = queue.clone();
         self.pods.on_change(move |change| {
             change
                 .old
@@ -229,14 +234,17 @@ impl AttachDetachCaches {
                 .chain(&change.new)
                 .for_each(|pod| all.queue_pod(&due, pod));
         });
-        let (all, due) = (self.clone(), queue.clone());
+        let all = self.clone();
+        let due = queue.clone();
         self.storage.claims.on_change(move |change| {
             all.queue_volume(&due, str_at(&change.latest().tree, "spec.volumeName"));
         });
-        let (all, due) = (self.clone(), queue.clone());
+        let all = self.clone();
+        let due = queue.clone();
         self.attachments
             .on_change(move |change| all.queue_attachment(&due, &change.latest().tree));
-        let (all, due) = (self.clone(), queue.clone());
+        let all = self.clone();
+        let due = queue.clone();
         self.drivers.on_change(move |_| {
             all.storage
                 .volumes
@@ -244,7 +252,8 @@ impl AttachDetachCaches {
                 .iter()
                 .for_each(|volume| all.queue_volume(&due, &volume.metadata.name));
         });
-        let (all, due) = (self.clone(), queue.clone());
+        let all = self.clone();
+        let due = queue.clone();
         self.nodes.on_change(move |change| {
             let name = &change.latest().metadata.name;
             for attachment in all.attachments.group(&format!("node={name}")) {
@@ -308,7 +317,9 @@ impl AttachDetachCaches {
 
     fn disk<'a>(&self, id: &'a str, names: &'a BTreeSet<String>) -> Option<CsiDisk<'a>> {
         let (driver, handle) = disk::ends(id)?;
-        let (volumes, attachments, holders) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        let volumes = Vec::new();
+        let attachments = BTreeMap::new();
+        let holders = BTreeSet::new();
         let mut disk = CsiDisk {
             id,
             driver,
@@ -325,11 +336,10 @@ impl AttachDetachCaches {
             .collect();
         let mut running = BTreeSet::new();
         for volume in self.volumes(names) {
-            let (pods, attachments) = (
-                self.users(&volume),
-                self.attachments
-                    .group(&format!("volume={}", volume.metadata.name)),
-            );
+            let pods = self.users(&volume);
+            let attachments = self
+                .attachments
+                .group(&format!("volume={}", volume.metadata.name));
             disk.is_exclusive |=
                 disk::is_exclusive(&volume.tree) && !(pods.is_empty() && attachments.is_empty());
             let own = disk::names(&volume.tree).into_iter().next().unwrap_or_default();
@@ -405,10 +415,8 @@ impl AttachDetachCaches {
     }
 
     fn place<'a>(&self, disk: &'a CsiDisk<'a>, name: &'a str) -> DiskOnNode<'a> {
-        let (node, attachment) = (
-            self.nodes.get(&ObjectKey::new("", name)),
-            disk.attachments.get(name),
-        );
+        let node = self.nodes.get(&ObjectKey::new("", name));
+        let attachment = disk.attachments.get(name);
         // Pods keep their attachment, and continue to run, when the Node object is deleted.
         let counts = attachment.is_some() || node.as_deref().is_some_and(is_managed);
         let pods = disk.volumes.iter().flat_map(|(volume, pods)| {
@@ -448,8 +456,10 @@ impl AttachDetachCaches {
 
 impl AttachDetachController {
     fn view(&self, place: &DiskOnNode<'_>, is_taken: bool) -> plan::AttachmentView {
-        let (id, node) = (place.disk.id, place.node.as_deref());
-        let (is_node_ready, mut since) = (node.is_some_and(Node::is_ready), Instant::now());
+        let id = place.disk.id;
+        let node = place.node.as_deref();
+        let is_node_ready = node.is_some_and(Node::is_ready);
+        let mut since = Instant::now();
         if let Some(attachment) = place.attachment {
             let mut unneeded = self.unneeded.lock().unwrap_or_else(PoisonError::into_inner);
             since = unneeded.remove(&attachment.metadata.uid).unwrap_or(since);
@@ -481,7 +491,8 @@ impl AttachDetachController {
         match (step, &place.node, place.attachment) {
             (AttachmentAction::Attach, ..) => self.attach(place).await?,
             (AttachmentAction::List | AttachmentAction::Unlist, Some(node), _) => {
-                let (mut listed, id) = (node.status.volumes_attached.clone(), place.disk.id);
+                let mut listed = node.status.volumes_attached.clone();
+                let id = place.disk.id;
                 listed.retain(|one| one["name"] != id);
                 listed.extend(
                     (step == AttachmentAction::List).then(|| json!({ "name": id, "devicePath": "" })),
@@ -511,10 +522,8 @@ impl AttachDetachController {
     }
 
     async fn attach(&self, place: &DiskOnNode<'_>) -> Result<(), kube::Error> {
-        let (disk, (_, volume)) = (
-            place.disk,
-            place.pods.first().expect("only a needed disk is attached"),
-        );
+        let disk = place.disk;
+        let (_, volume) = place.pods.first().expect("only a needed disk is attached");
         let others = disk
             .names
             .iter()
@@ -554,10 +563,8 @@ impl AttachDetachController {
                 .filter(|user| user.metadata.namespace == pod.metadata.namespace);
             let names: Vec<&str> = near.map(|user| user.metadata.name.as_str()).collect();
             let why = plan::refusal(&names, users.len() - names.len());
-            let (regarding, text) = (
-                ObjectReference::new(&PODS, &pod.metadata),
-                format!("Multi-Attach error for volume {volume:?} {why}"),
-            );
+            let regarding = ObjectReference::new(&PODS, &pod.metadata);
+            let text = format!("Multi-Attach error for volume {volume:?} {why}");
             self.recorder
                 .event(regarding, EventType::Warning, "FailedAttachVolume", text);
         }

@@ -216,7 +216,8 @@ impl MetricQuery<'_> {
     }
 
     async fn object(&self, source: &CustomMetricSource) -> MetricResult {
-        let (name, target) = (&source.metric.name, &source.target);
+        let name = &source.metric.name;
+        let target = &source.target;
         let failed = |why: String, more: &str| MetricError {
             reason: "FailedGetObjectMetric",
             whole: format!("failed to get object metric value: {more}{why}"),
@@ -257,7 +258,8 @@ impl MetricQuery<'_> {
     }
 
     async fn external(&self, source: &CustomMetricSource) -> MetricResult {
-        let (name, target) = (&source.metric.name, &source.target);
+        let name = &source.metric.name;
+        let target = &source.target;
         let failed = |why: String, more: &str| MetricError {
             reason: "FailedGetExternalMetric",
             whole: format!("failed to get {name} external metric value: {more}{why}"),
@@ -317,7 +319,9 @@ impl MetricQuery<'_> {
                 }
             }
         };
-        let (metric, kind, name) = (&source.metric.name, &object.kind, &object.name);
+        let metric = &source.metric.name;
+        let kind = &object.kind;
+        let name = &object.name;
         let failed = |why| {
             format!(
                 "unable to get metric {metric}: {why} on {kind} {}/{name}",
@@ -366,7 +370,8 @@ impl MetricQuery<'_> {
                 value_of(one).map(|value| sum.saturating_add(value))
             })
         };
-        let (namespace, selector) = (self.namespace, go_selector(metric.selector.as_ref()));
+        let namespace = self.namespace;
+        let selector = go_selector(metric.selector.as_ref());
         let failed = |why| format!("unable to get external metric {namespace}/{name}/{selector}: {why}");
         values.await.map_err(failed)
     }
@@ -479,7 +484,8 @@ fn go_selector(selector: Option<&Value>) -> String {
         .collect();
     let expression = |one: &Value| {
         let values = strings_at(one, "values").join(" ");
-        let (key, operator) = (str_at(one, "key"), str_at(one, "operator"));
+        let key = str_at(one, "key");
+        let operator = str_at(one, "operator");
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
     };
     let expressions: String = list_at(selector, "matchExpressions")

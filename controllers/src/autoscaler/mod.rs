@@ -55,10 +55,8 @@ struct AutoscalerController {
 }
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>) {
-    let (scalers, queue) = (
-        Cache::<CachedAutoscaler>::new(),
-        WorkQueue::with_retry_max(PERIOD),
-    );
+    let scalers = Cache::<CachedAutoscaler>::new();
+    let queue = WorkQueue::with_retry_max(PERIOD);
     let changed = queue.clone();
     scalers.on_change(move |change| {
         // The controller's own writes change only the status.
@@ -152,7 +150,8 @@ impl AutoscalerController {
         scaler: &CachedAutoscaler,
         status: &mut AutoscalerStatus,
     ) -> Result<(), ScalingFailure> {
-        let (spec, namespace) = (&scaler.spec, scaler.metadata.namespace.as_str());
+        let spec = &scaler.spec;
+        let namespace = scaler.metadata.namespace.as_str();
         let target = self.target(namespace, &spec.scale_target_ref).await;
         let (resource, scale) = target.map_err(|why| {
             let text = format!("the HPA controller was unable to get the target's current scale: {why}");
@@ -262,10 +261,8 @@ impl AutoscalerController {
         (resource, scale): (&ResourceType, &Value),
         replicas: i32,
     ) -> Result<(), kube::Error> {
-        let (namespace, name) = (
-            scaler.metadata.namespace.as_str(),
-            scaler.spec.scale_target_ref.name.as_str(),
-        );
+        let namespace = scaler.metadata.namespace.as_str();
+        let name = scaler.spec.scale_target_ref.name.as_str();
         let mut scale = scale.clone();
         for attempt in 1.. {
             scale["spec"]["replicas"] = json!(replicas);
@@ -307,7 +304,8 @@ impl AutoscalerController {
             tolerance: tolerance(&scaler.spec),
         };
         let metrics = &scaler.spec.metrics;
-        let (mut best, mut failed) = (None::<(i32, String)>, Vec::new());
+        let mut best = None::<(i32, String)>;
+        let mut failed = Vec::new();
         let mut current = Vec::new();
         for metric in metrics {
             match question.ask(metric).await {
@@ -326,7 +324,9 @@ impl AutoscalerController {
         }
         status.metrics(current);
         let failure = failed.first().map(|first| {
-            let (bad, all, first) = (failed.len(), metrics.len(), &first.whole);
+            let bad = failed.len();
+            let all = metrics.len();
+            let first = &first.whole;
             let text = format!("invalid metrics ({bad} invalid out of {all}), first error is: {first}");
             ("FailedComputeMetricsReplicas", text)
         });

@@ -333,7 +333,10 @@ impl<'a> GroupedPods<'a> {
 
 /// Whether the CPU usage of a pod may still be that of its start.
 fn is_starting(pod: &Pod, sample: &PodSample, now: Timestamp) -> bool {
-    let (Some(ready), Some(started)) = (pod.ready_condition(), pod.status.start_time) else {
+    let Some(ready) = pod.ready_condition() else {
+        return true;
+    };
+    let Some(started) = pod.status.start_time else {
         return true;
     };
     let changed = ready.last_transition_time.unwrap_or(Timestamp::MIN);

@@ -17,7 +17,8 @@ fn at(second: i64) -> Timestamp {
 /// Each pod is its CPU usage in thousandths; it requests 100. `?` has no metrics, `!` is not ready. The result is the
 /// number of replicas and the utilization.
 fn check(pods: &str, percent: i64, expect: (i32, i64)) {
-    let (mut all, mut usage) = (Vec::<Pod>::new(), Vec::<PodMetrics>::new());
+    let mut all = Vec::<Pod>::new();
+    let mut usage = Vec::<PodMetrics>::new();
     for (index, text) in pods.split(' ').enumerate() {
         let ready = if text.ends_with('!') { "False" } else { "True" };
         all.push(from(json!({
@@ -121,7 +122,8 @@ fn beside(other: Value, container: &str) -> Option<i64> {
             json!({ "metadata": { "name": name }, "timestamp": at(3600).to_string(), "window": "30s", "containers": containers }),
         )
     };
-    let (pods, usage): ([Pod; 2], _) = ([from(pod("a")), from(second)], [usage("a", "1"), usage("b", "3")]);
+    let pods: [Pod; 2] = [from(pod("a")), from(second)];
+    let usage = [usage("a", "1"), usage("b", "3")];
     let metric =
         from(json!({ "name": "cpu", "container": container, "target": { "averageUtilization": 50 } }));
     propose(&metric, 2, (&pods, &usage), TOLERANCE, at(3600))

@@ -72,7 +72,8 @@ impl BootstrapTokenSecret {
             && named
                 .bytes()
                 .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-        let (id, secret) = (self.value("token-id"), self.value("token-secret"));
+        let id = self.value("token-id");
+        let secret = self.value("token-secret");
         let is_allowed =
             self.value("usage-bootstrap-signing") == "true" && self.expiry(now) != TokenExpiry::Expired;
         (is_id && id == named && !secret.is_empty() && is_allowed).then_some((id, secret))

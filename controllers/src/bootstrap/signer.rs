@@ -33,7 +33,8 @@ pub(super) fn start(
 ) {
     let queue = WorkQueue::new();
     let map_key = || ObjectKey::new(PUBLIC, NAME);
-    let (by_map, by_secret) = (queue.clone(), queue.clone());
+    let by_map = queue.clone();
+    let by_secret = queue.clone();
     maps.on_change(move |change| {
         if change.new.is_some_and(|map| map.metadata.key() == map_key()) {
             by_map.add(map_key());

@@ -39,16 +39,13 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources,
             .map(|byte| format!("{byte:02x}")),
     )
     .concat();
-    let (queue, bundles) = (WorkQueue::new(), Cache::new());
-    let (changed, key) = (
-        queue.clone(),
-        ObjectKey::new("", format!("{}:{hash}", SIGNER.replace('/', ":"))),
-    );
+    let queue = WorkQueue::new();
+    let bundles = Cache::new();
+    let changed = queue.clone();
+    let key = ObjectKey::new("", format!("{}:{hash}", SIGNER.replace('/', ":")));
     let check = move || changed.add(key.clone());
-    let (first, listed) = (
-        check.clone(),
-        starter.cancel.clone().run_until_cancelled_owned(bundles.synced()),
-    );
+    let first = check.clone();
+    let listed = starter.cancel.clone().run_until_cancelled_owned(bundles.synced());
     bundles.on_change(move |_| check());
     // Without the gate, a key in the queue would look like work that is stuck.
     starter.spawn(Box::pin(async move {

@@ -21,7 +21,8 @@ struct PodCertificateCleaner {
 }
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources) {
-    let (queue, requests) = (WorkQueue::new(), Cache::<MetadataOnly>::new());
+    let queue = WorkQueue::new();
+    let requests = Cache::<MetadataOnly>::new();
     let changed = queue.clone();
     requests.on_change(move |change| changed.add(change.latest().metadata.key()));
     gated.follow(starter, &requests, &POD_CERTIFICATE_REQUESTS);

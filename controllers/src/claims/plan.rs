@@ -93,10 +93,8 @@ pub(super) fn release(claim: &Value, ended: &[&str]) -> Option<ClaimReleaseActio
         .filter(|user| !ended.contains(&str_at(user, "uid")))
         .cloned()
         .collect();
-    let (has_shrunk, is_deleted) = (
-        remaining.len() < reserved.len(),
-        at(claim, "metadata.deletionTimestamp").is_some(),
-    );
+    let has_shrunk = remaining.len() < reserved.len();
+    let is_deleted = at(claim, "metadata.deletionTimestamp").is_some();
     // An allocation without the finalizer was not made by a scheduler.
     let is_protected = strings_at(claim, "metadata.finalizers").contains(&FINALIZER);
     if remaining.is_empty() && is_protected && (has_shrunk || is_deleted) {
@@ -220,8 +218,10 @@ mod tests {
     #[test]
     fn only_the_latest_generation_of_a_pool_describes_a_device() {
         let slice = |generation: i64, device: &Value| json!({ "spec": { "pool": { "generation": generation }, "devices": [device] } });
-        let (tainted, repaired) = (json!({ "name": "d", "taints": [{}] }), json!({ "name": "d" }));
-        let (result, old) = (json!({ "device": "d" }), slice(1, &tainted));
+        let tainted = json!({ "name": "d", "taints": [{}] });
+        let repaired = json!({ "name": "d" });
+        let result = json!({ "device": "d" });
+        let old = slice(1, &tainted);
         assert_eq!(device(&result, &[&old]), Some(&tainted));
         assert_eq!(device(&result, &[&old, &slice(2, &repaired)]), Some(&repaired));
         assert_eq!(

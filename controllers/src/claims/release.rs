@@ -25,7 +25,8 @@ pub(super) fn start(
     claims: &Cache<IndexedResourceClaim>,
 ) {
     let queue = WorkQueue::new();
-    let (changed, all) = (queue.clone(), claims.clone());
+    let changed = queue.clone();
+    let all = claims.clone();
     pods.on_change(move |change| {
         let uid = &change.old.unwrap_or(change.latest()).metadata.uid;
         if change
@@ -65,10 +66,8 @@ impl Reconcile for ClaimReleaseController {
         let Some(claim) = self.claims.get(key) else {
             return Ok(Action::AwaitChange);
         };
-        let (mut ended, pods): (_, Vec<&Value>) = (
-            Vec::new(),
-            plan::users(&claim.tree).chain(plan::owner(&claim.tree)).collect(),
-        );
+        let mut ended = Vec::new();
+        let pods: Vec<&Value> = plan::users(&claim.tree).chain(plan::owner(&claim.tree)).collect();
         for pod in pods {
             let uid = str_at(pod, "uid");
             if self
@@ -81,10 +80,8 @@ impl Reconcile for ClaimReleaseController {
         let Some(step) = plan::release(&claim.tree, &ended) else {
             return Ok(Action::AwaitChange);
         };
-        let (mut tree, status) = (
-            claim.tree.clone(),
-            (key.namespace.as_str(), key.name.as_str(), "status"),
-        );
+        let mut tree = claim.tree.clone();
+        let status = (key.namespace.as_str(), key.name.as_str(), "status");
         match step {
             ClaimReleaseAction::WriteStatus(new) => {
                 tree["status"] = new;

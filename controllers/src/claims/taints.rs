@@ -59,8 +59,10 @@ pub(super) fn start(
     pods: &Cache<Pod>,
     claims: &Cache<IndexedResourceClaim>,
 ) {
-    let (queue, slices) = (WorkQueue::new(), Cache::<IndexedTree<ResourceSliceIndex>>::new());
-    let (changed, all) = (queue.clone(), claims.clone());
+    let queue = WorkQueue::new();
+    let slices = Cache::<IndexedTree<ResourceSliceIndex>>::new();
+    let changed = queue.clone();
+    let all = claims.clone();
     let on_pool = move |group: &String| {
         all.group(group)
             .iter()
@@ -87,8 +89,11 @@ pub(super) fn start(
     starter.follow(&slices, WatchSource::all(&RESOURCE_SLICES));
     let client = starter.client("device-taint-eviction-controller");
     let recorder = starter.recorder(&client, "device-taint-eviction-controller");
-    let (rules, progress) = (Cache::<DeviceTaintRule>::new(), WorkQueue::new());
-    let (changed, reported, all) = (queue.clone(), progress.clone(), claims.clone());
+    let rules = Cache::<DeviceTaintRule>::new();
+    let progress = WorkQueue::new();
+    let changed = queue.clone();
+    let reported = progress.clone();
+    let all = claims.clone();
     rules.on_change(move |change| {
         let version = |rule: &Arc<DeviceTaintRule>| (rule.metadata.uid.clone(), rule.metadata.generation);
         if change.old.map(version) != change.new.map(version) {
@@ -99,12 +104,10 @@ pub(super) fn start(
         }
     });
     gated.follow(starter, &rules, &TAINT_RULES);
-    let (pods, claims, uptime, evicted) = (
-        pods.clone(),
-        claims.clone(),
-        starter.uptime.clone(),
-        Mutex::default(),
-    );
+    let pods = pods.clone();
+    let claims = claims.clone();
+    let uptime = starter.uptime.clone();
+    let evicted = Mutex::default();
     let taints = Arc::new(DeviceTaintController {
         client,
         recorder,
@@ -155,7 +158,8 @@ impl Reconcile for DeviceTaintController {
         };
         let now = controller_runtime::clock::now();
         let outage_ended = now - self.uptime.began().elapsed();
-        let (mut times, mut causes) = (Vec::new(), BTreeSet::new());
+        let mut times = Vec::new();
+        let mut causes = BTreeSet::new();
         for result in results(&claim) {
             times.extend(self.evict_at(result, outage_ended));
             for rule in taint_rule::of_device(&self.rules, taint_rule::allocated(result)) {

@@ -31,14 +31,16 @@ pub(super) fn start(
     pods: &Cache<Pod>,
     claims: &Cache<IndexedResourceClaim>,
 ) {
-    let (queue, templates) = (WorkQueue::new(), Cache::<WithTree<MetadataOnly>>::new());
+    let queue = WorkQueue::new();
+    let templates = Cache::<WithTree<MetadataOnly>>::new();
     let changed = queue.clone();
     pods.on_change(move |change| {
         if !change.latest().spec.resource_claims.is_empty() {
             changed.add(change.latest().metadata.key());
         }
     });
-    let (changed, all) = (queue.clone(), pods.clone());
+    let changed = queue.clone();
+    let all = pods.clone();
     let on_template = move |key: ObjectKey| {
         all.group(&naming_devices(&key.namespace, &key.name))
             .iter()
@@ -79,7 +81,8 @@ impl Reconcile for ClaimTemplateController {
             return Ok(Action::Retry);
         }
         // The claims of a pod are independent: one that fails does not delay the others.
-        let (mut statuses, mut next) = (Vec::new(), Ok(Action::AwaitChange));
+        let mut statuses = Vec::new();
+        let mut next = Ok(Action::AwaitChange);
         for wanted in &pod.spec.resource_claims {
             if let Some(name) = wanted.resolve(&pod.status.resource_claim_statuses) {
                 let is_generated = wanted.resource_claim_name.is_empty();

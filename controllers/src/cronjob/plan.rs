@@ -377,7 +377,8 @@ mod tests {
 
     #[test]
     fn a_job_that_the_status_lacks_is_not_run_twice() {
-        let (at, mut jobs) = ("2026-01-01T00:10:00Z", running());
+        let at = "2026-01-01T00:10:00Z";
+        let mut jobs = running();
         jobs[0]["metadata"]["name"] = "c-29453770".into();
         let step = step(json!({"concurrencyPolicy": "Replace"}), jobs, at);
         assert_eq!((step.create, step.replace.len()), (None, 0));

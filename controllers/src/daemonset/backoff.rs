@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn pauses_grow_until_the_pods_have_run_for_long() {
-        let (pauses, set) = (FailureBackoff::default(), ObjectMetadata::default());
+        let pauses = FailureBackoff::default();
+        let set = ObjectMetadata::default();
         let at = |second| Timestamp::from_second(second).expect("a time");
         assert_eq!(pauses.end(&set, "node"), None);
         let check = |now: i64, end: i64| {

@@ -66,13 +66,16 @@ pub(crate) fn start(
     let queue = WorkQueue::new();
     let changed = queue.clone();
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let (touched, owners) = (queue.clone(), sets.clone());
+    let touched = queue.clone();
+    let owners = sets.clone();
     pods.on_change(move |change| {
         for key in owners_of(change, "DaemonSet", &owners, |set| set.spec.selector.as_ref()) {
             touched.add(key);
         }
     });
-    let (moved, placed, running) = (queue.clone(), sets.clone(), pods.clone());
+    let moved = queue.clone();
+    let placed = sets.clone();
+    let running = pods.clone();
     nodes.on_change(move |change| {
         if has_moved(change) {
             concerned(change, &placed, &running)
@@ -176,7 +179,8 @@ impl Reconcile for DaemonSetController {
             return Ok(Action::RequeueAfter(pause));
         }
         self.pace.wrote(key, self.nodes.count() / NODES_A_PAUSE);
-        let (client, kind) = (&self.control.client, &resources::DAEMON_SETS);
+        let client = &self.control.client;
+        let kind = &resources::DAEMON_SETS;
         let claimed = claim_pods(client, kind, metadata, selector, &self.pods).await?;
         let Some((owned, unclaimed)) = claimed else {
             return Ok(Action::AwaitChange);

@@ -51,13 +51,16 @@ pub(crate) fn start(
     let queue = WorkQueue::new();
     let changed = queue.clone();
     deployments.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let (touched, owners) = (queue.clone(), deployments.clone());
+    let touched = queue.clone();
+    let owners = deployments.clone();
     sets.on_change(move |change| {
         for key in owners_of(change, &owners) {
             touched.add(key);
         }
     });
-    let (lost, owners, between) = (queue.clone(), deployments.clone(), sets.clone());
+    let lost = queue.clone();
+    let owners = deployments.clone();
+    let between = sets.clone();
     pods.on_change(move |change| {
         if let Some(key) = waiting_for_pod(change, &owners, &between) {
             lost.add(key);
@@ -236,7 +239,8 @@ impl DeploymentController {
         };
         let mut candidates = self.sets.group(&controlled_by(&metadata.uid));
         candidates.extend(orphans(&self.sets, &metadata.namespace, selector));
-        let (mut owned, mut may_adopt) = (Vec::new(), false);
+        let mut owned = Vec::new();
+        let mut may_adopt = false;
         for set in candidates {
             let ours = match claim(metadata, selector, set.metadata()) {
                 OwnershipDecision::Foreign => false,

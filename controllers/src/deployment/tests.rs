@@ -99,10 +99,8 @@ fn set_of(text: &str, at: usize, desired: i32, surge: i32) -> Value {
     };
     let (image, counts) = text.split_once(' ').unwrap();
     let (replicas, available) = counts.split_once('/').unwrap();
-    let (replicas, available) = (
-        replicas.parse::<i32>().unwrap(),
-        available.parse::<i32>().unwrap(),
-    );
+    let replicas = replicas.parse::<i32>().unwrap();
+    let available = available.parse::<i32>().unwrap();
     let owner = json!([{ "apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "dep", "controller": true }]);
     json!({
         "metadata": {
@@ -283,7 +281,8 @@ fn written(plan: &DeploymentPlan) -> Value {
 
 #[test]
 fn a_pause_does_not_count_towards_the_deadline() {
-    let (mut tree, sets) = (deployment(3, 1, 0, "z"), [set_of("z 3/0", 0, 3, 1)]);
+    let mut tree = deployment(3, 1, 0, "z");
+    let sets = [set_of("z 3/0", 0, 3, 1)];
     for (second, is_paused, reason) in [
         (0, false, "ReplicaSetUpdated"),
         (10, true, "DeploymentPaused"),

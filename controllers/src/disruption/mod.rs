@@ -36,7 +36,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
     let queue = WorkQueue::with_retry_max(SCALE_PERIOD);
     let changed = queue.clone();
     budgets.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let (touched, near) = (queue.clone(), budgets.clone());
+    let touched = queue.clone();
+    let near = budgets.clone();
     pods.on_change(move |change| {
         for pod in [change.old, change.new].into_iter().flatten() {
             let budgets = near.selecting(&pod.metadata.namespace, pod.labels());

@@ -26,7 +26,8 @@ struct WorkloadSpec {
 /// The sum of the replicas of the pods' workloads. It is an error if one of them is unknown, because a sum that is too
 /// low allows too many evictions.
 pub(super) async fn total(client: &Client, pods: &[&Pod]) -> Result<i32, String> {
-    let (mut seen, mut replicas) = (BTreeSet::new(), BTreeMap::new());
+    let mut seen = BTreeSet::new();
+    let mut replicas = BTreeMap::new();
     for pod in pods {
         let Some(owner) = pod.metadata.controller() else {
             continue;

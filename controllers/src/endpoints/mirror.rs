@@ -106,7 +106,8 @@ fn wanted_slices(endpoints: &Endpoints, plan: &mut MirrorPlan) -> BTreeMap<Strin
     for (ports, mut addresses) in subsets(endpoints, plan) {
         // The limit is for ready addresses first.
         addresses.sort_by_key(|(_, ready)| !ready);
-        let (mut added, keys) = (0, ["IPv4", "IPv6"].map(|family| key_of(family, &ports)));
+        let mut added = 0;
+        let keys = ["IPv4", "IPv6"].map(|family| key_of(family, &ports));
         for (address, ready) in addresses {
             let Ok(ip) = text(address, "ip").parse::<IpAddr>() else {
                 plan.invalid += 1;
@@ -165,10 +166,8 @@ fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut MirrorPlan) -> Vec<(Vec<Valu
     for (port, subsets) in by_port.into_values() {
         by_subsets.entry(subsets).or_default().extend(port);
     }
-    let (mut by_addresses, mut room) = (
-        BTreeMap::<String, (Vec<Value>, MirroredAddresses<'a>)>::new(),
-        MERGED_MAX,
-    );
+    let mut by_addresses = BTreeMap::<String, (Vec<Value>, MirroredAddresses<'a>)>::new();
+    let mut room = MERGED_MAX;
     for (subsets, ports) in by_subsets {
         let mut addresses = BTreeMap::new();
         for (at, (field, ready)) in subsets
@@ -176,7 +175,8 @@ fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut MirrorPlan) -> Vec<(Vec<Valu
             .flat_map(|at| [("addresses", true), ("notReadyAddresses", false)].map(|list| (*at, list)))
         {
             let (taken, skipped) = list(at, field).split_at(list(at, field).len().min(room));
-            (room, plan.skipped) = (room - taken.len(), plan.skipped + skipped.len());
+            room = room - taken.len();
+            plan.skipped = plan.skipped + skipped.len();
             for address in taken {
                 let target = address["targetRef"]["uid"].as_str().unwrap_or_default();
                 addresses
@@ -389,10 +389,8 @@ mod tests {
 
     #[test]
     fn services_with_a_selector_and_skipped_objects_are_not_mirrored() {
-        let (some, skipped) = (
-            endpoints(json!({}), subset()),
-            endpoints(json!({ SKIP: "true" }), subset()),
-        );
+        let some = endpoints(json!({}), subset());
+        let skipped = endpoints(json!({ SKIP: "true" }), subset());
         let tree = created(&plan(Some(&some), Some(&plain()), &[]))[0].clone();
         let slices = [stored(&tree, "x")];
         let deleted = vec![EndpointSliceAction::Delete {
@@ -412,7 +410,8 @@ mod tests {
 
     #[test]
     fn locks_and_deleted_objects_get_no_slice() {
-        let (mut lock, mut deleted) = (endpoints(json!({}), subset()), endpoints(json!({}), subset()));
+        let mut lock = endpoints(json!({}), subset());
+        let mut deleted = endpoints(json!({}), subset());
         lock.metadata.annotations.insert(LEADER.to_owned(), String::new());
         deleted.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
         for endpoints in [lock, deleted] {

@@ -86,9 +86,12 @@ fn start_slices(
         }
     });
     let cpus = Arc::<Mutex<ZoneCpus>>::default();
-    let (shifted, counted, services) = (queue.clone(), Arc::clone(&cpus), sources.services.clone());
+    let shifted = queue.clone();
+    let counted = Arc::clone(&cpus);
+    let services = sources.services.clone();
     sources.nodes.on_change(move |change| {
-        let (name, new) = (&change.latest().metadata.name, change.new.map(Arc::as_ref));
+        let name = &change.latest().metadata.name;
+        let new = change.new.map(Arc::as_ref);
         if counted
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -124,7 +127,8 @@ fn start_endpoints(
 ) {
     let queue = WorkQueue::new();
     let pace = sources.feed(&queue);
-    let (touched, services) = (queue.clone(), sources.services.clone());
+    let touched = queue.clone();
+    let services = sources.services.clone();
     endpoints.on_change(move |change| {
         let key = change.latest().metadata().key();
         let is_lost = change.new.is_none() && services.get(&key).is_some_and(|service| service.selects());
@@ -217,13 +221,16 @@ impl EndpointCaches {
     /// of the Service nor the loss of a ready endpoint.
     fn feed(&self, queue: &WorkQueue) -> Arc<WritePacer> {
         let pace = Arc::<WritePacer>::default();
-        let (changed, hurried) = (queue.clone(), Arc::clone(&pace));
+        let changed = queue.clone();
+        let hurried = Arc::clone(&pace);
         self.services.on_change(move |change| {
             let key = change.latest().metadata().key();
             hurried.hurry(&key);
             changed.add(key);
         });
-        let (touched, services, hurried) = (queue.clone(), self.services.clone(), Arc::clone(&pace));
+        let touched = queue.clone();
+        let services = self.services.clone();
+        let hurried = Arc::clone(&pace);
         self.pods.on_change(move |change| {
             for key in services_of(change, &services) {
                 if change.old.is_some_and(|old| old.ready() && old.active()) {
@@ -232,7 +239,9 @@ impl EndpointCaches {
                 touched.add(key);
             }
         });
-        let (moved, services, pods) = (queue.clone(), self.services.clone(), self.pods.clone());
+        let moved = queue.clone();
+        let services = self.services.clone();
+        let pods = self.pods.clone();
         self.nodes.on_change(move |change| {
             let zone =
                 |node: Option<&Arc<Node>>| node.and_then(|node| node.metadata.labels.get(ZONE).cloned());
@@ -285,7 +294,8 @@ fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<ObjectKey> {
 
 fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<ObjectKey> {
     fn shown(pod: &Pod) -> impl PartialEq {
-        let (spec, life) = (&pod.spec, (pod.ready(), pod.metadata.deleting(), pod.terminal()));
+        let spec = &pod.spec;
+        let life = (pod.ready(), pod.metadata.deleting(), pod.terminal());
         (
             pod.addresses(),
             life,
@@ -482,7 +492,8 @@ impl Reconcile for MirrorController {
         if self.endpoints.is_unreadable(key) || self.services.is_unreadable(key) {
             return Ok(Action::Retry);
         }
-        let (endpoints, service) = (self.endpoints.get(key), self.services.get(key));
+        let endpoints = self.endpoints.get(key);
+        let service = self.services.get(key);
         let slices = managed_slices(&self.slices, key, mirror::is_managed);
         if endpoints.is_none() && slices.is_empty() {
             self.writer.written.forget(key);
@@ -528,7 +539,9 @@ impl MirrorController {
             let regarding = ObjectReference::new(&resources::ENDPOINTS, &endpoints.metadata);
             self.recorder.event(regarding, EventType::Warning, reason, text);
         };
-        let (invalid, skipped, max) = (plan.invalid, plan.skipped, mirror::ADDRESSES_MAX);
+        let invalid = plan.invalid;
+        let skipped = plan.skipped;
+        let max = mirror::ADDRESSES_MAX;
         if invalid > 0 {
             record(
                 "InvalidIPAddress",
@@ -587,10 +600,8 @@ impl Reconcile for EndpointsController {
         }
         let pods = self.sources.selected_pods(&service);
         let trigger = self.triggers.next(&service, &pods);
-        let (resource, current) = (
-            &resources::ENDPOINTS,
-            current.map(|cached| Endpoints::of(&cached)),
-        );
+        let resource = &resources::ENDPOINTS;
+        let current = current.map(|cached| Endpoints::of(&cached));
         let (answer, reason, what) = match subsets::plan(&service, &pods, current.as_ref(), trigger) {
             None => return Ok(Action::AwaitChange),
             Some(subsets::EndpointsAction::Create(tree)) => {

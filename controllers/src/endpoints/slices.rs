@@ -123,7 +123,8 @@ fn reused(view: &EndpointSliceView<'_>, actions: Vec<EndpointSliceAction>) -> Ve
         };
         let mut tree = old.tree.clone();
         tree["metadata"]["labels"] = new["metadata"]["labels"].take();
-        (tree["endpoints"], tree["ports"]) = (new["endpoints"].take(), new["ports"].take());
+        tree["endpoints"] = new["endpoints"].take();
+        tree["ports"] = new["ports"].take();
         set_trigger(view, &mut tree);
         *creation = EndpointSliceAction::Update {
             name: old.metadata.name.clone(),
@@ -136,7 +137,8 @@ fn reused(view: &EndpointSliceView<'_>, actions: Vec<EndpointSliceAction>) -> Ve
 }
 
 fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan {
-    let (mut groups, mut actions) = (wanted(view, family == "IPv6"), Vec::new());
+    let mut groups = wanted(view, family == "IPv6");
+    let mut actions = Vec::new();
     let slices: Vec<&WithTree<EndpointSlice>> = view
         .slices
         .iter()
@@ -152,10 +154,8 @@ fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan
         hints::assign(view.shares, ready.collect(), &before)
     });
     let uids = || groups.values().flat_map(|(_, endpoints)| endpoints.keys());
-    let (endpoints, kept) = (
-        uids().count(),
-        uids().filter(|uid| before.contains_key(uid.as_str())).count(),
-    );
+    let endpoints = uids().count();
+    let kept = uids().filter(|uid| before.contains_key(uid.as_str())).count();
     let slices_needed: usize = groups
         .values()
         .map(|(_, all)| all.len().div_ceil(ENDPOINTS_MAX))
@@ -193,7 +193,8 @@ fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan
     actions.retain(|action| {
         !(view.service.metadata.deleting() && matches!(action, EndpointSliceAction::Create(_)))
     });
-    let (added, removed) = (endpoints - kept, before.len().saturating_sub(kept));
+    let added = endpoints - kept;
+    let removed = before.len().saturating_sub(kept);
     FamilyPlan {
         family,
         actions,
@@ -225,7 +226,8 @@ fn served_zones<'a>(slices: &[&'a WithTree<EndpointSlice>]) -> BTreeMap<&'a str,
 /// The endpoints of an IP family, grouped by the ports of their pods.
 fn wanted(view: &EndpointSliceView<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Value>, DesiredEndpoints)> {
     let mut groups = BTreeMap::<Vec<Option<i32>>, DesiredEndpoints>::new();
-    let (service, mut is_complete) = (view.service, true);
+    let service = view.service;
+    let mut is_complete = true;
     for pod in view.pods.iter().filter(|pod| is_endpoint(pod, true)) {
         let Some(address) = address_of(pod, ipv6) else {
             continue;
@@ -290,7 +292,8 @@ fn key_of(ports: &[Value]) -> String {
 }
 
 fn endpoint(view: &EndpointSliceView<'_>, pod: &Pod, address: &str) -> Value {
-    let (serving, terminating) = (pod.ready(), pod.metadata.deleting());
+    let serving = pod.ready();
+    let terminating = pod.metadata.deleting();
     let ready = view.service.spec.publish_not_ready_addresses || (serving && !terminating);
     let metadata = &pod.metadata;
     let mut endpoint = json!({

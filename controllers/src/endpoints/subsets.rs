@@ -107,7 +107,9 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<SubsetPort>, Vec<us
     // Pods with the same ports form a group, so that no list has an entry for each pod and port.
     let mut groups = Vec::<Vec<usize>>::new();
     let mut known = BTreeMap::<Vec<SubsetPort>, usize>::new();
-    let (mut order, mut by_port, mut count) = (Vec::new(), BTreeMap::<SubsetPort, Vec<usize>>::new(), 0);
+    let mut order = Vec::new();
+    let mut by_port = BTreeMap::<SubsetPort, Vec<usize>>::new();
+    let mut count = 0;
     for (at, pod) in pods.iter().enumerate() {
         let ports = ports_of(service, pod);
         if let Some(group) = known.get(&ports) {
@@ -122,7 +124,8 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<SubsetPort>, Vec<us
             groups.push(vec![at]);
         }
     }
-    let (mut merged, mut places) = (Vec::<(Vec<SubsetPort>, Vec<usize>)>::new(), BTreeMap::new());
+    let mut merged = Vec::<(Vec<SubsetPort>, Vec<usize>)>::new();
+    let mut places = BTreeMap::new();
     for port in order {
         let place = *places.entry(&by_port[&port]).or_insert_with(|| {
             merged.push((
@@ -184,14 +187,12 @@ fn address(service: &Service, pod: &Pod, ip: &str) -> Value {
 /// Returns the subsets, and whether addresses beyond the limit are left out. Those that are not ready go first, and
 /// each subset keeps its share, so that no port loses all of its addresses to another.
 fn truncated(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
-    let (ipv6, publishes) = (
-        service
-            .spec
-            .ip_families
-            .first()
-            .is_some_and(|family| family == "IPv6"),
-        service.spec.publish_not_ready_addresses,
-    );
+    let ipv6 = service
+        .spec
+        .ip_families
+        .first()
+        .is_some_and(|family| family == "IPv6");
+    let publishes = service.spec.publish_not_ready_addresses;
     let located = pods.iter().filter(|pod| is_endpoint(pod, publishes));
     let (ips, pods): (Vec<String>, Vec<Arc<Pod>>) = located
         .filter_map(|pod| Some((address_of(pod, ipv6)?, Arc::clone(pod))))
@@ -200,14 +201,13 @@ fn truncated(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     subsets
         .iter_mut()
         .for_each(|(_, members)| members.sort_by_key(|at| (&ips[*at], &pods[*at].metadata.uid)));
-    let (mut trees, mut room) = (vec![Map::new(); subsets.len()], ADDRESSES_MAX);
+    let mut trees = vec![Map::new(); subsets.len()];
+    let mut room = ADDRESSES_MAX;
     for (field, is_ready) in [("addresses", true), ("notReadyAddresses", false)] {
         let fits = |at: &&usize| (pods[**at].ready() || publishes) == is_ready;
         let count = |members: &[usize]| members.iter().filter(fits).count();
-        let (total, shared) = (
-            subsets.iter().map(|(_, members)| count(members)).sum::<usize>(),
-            room,
-        );
+        let total = subsets.iter().map(|(_, members)| count(members)).sum::<usize>();
+        let shared = room;
         for ((_, members), tree) in subsets.iter().zip(&mut trees) {
             let share = (count(members) * shared).div_ceil(total.max(1)).min(room);
             let list: Vec<Value> = members

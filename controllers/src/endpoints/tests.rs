@@ -179,10 +179,8 @@ fn pods_with_different_ports_have_separate_slices() {
 fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
     for address in ["None", "10.96.0.9"] {
         let port = json!({ "port": 7000, "protocol": "TCP", "targetPort": "gossip" });
-        let (peers, mut slices) = (
-            service(json!({ "clusterIP": address, "ports": [port] })),
-            BTreeMap::new(),
-        );
+        let peers = service(json!({ "clusterIP": address, "ports": [port] }));
+        let mut slices = BTreeMap::new();
         run(&peers, "", &mut slices);
         assert_eq!(run(&peers, "1!", &mut slices), 1);
         assert_eq!(print(&slices), ": p1!~");
@@ -192,7 +190,8 @@ fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
 
 #[test]
 fn a_service_that_is_being_deleted_keeps_its_slices_current_and_gets_no_new_ones() {
-    let (mut web, mut slices) = (service(json!({})), BTreeMap::new());
+    let mut web = service(json!({}));
+    let mut slices = BTreeMap::new();
     run(&web, "1!", &mut slices);
     web.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
     run(&web, "2!", &mut slices);
@@ -203,7 +202,8 @@ fn a_service_that_is_being_deleted_keeps_its_slices_current_and_gets_no_new_ones
 #[test]
 fn the_slices_of_an_earlier_service_are_replaced() {
     for pods in ["", "1!"] {
-        let (mut web, mut slices) = (service(json!({})), BTreeMap::new());
+        let mut web = service(json!({}));
+        let mut slices = BTreeMap::new();
         run(&web, pods, &mut slices);
         web.metadata.uid = "later".to_owned();
         assert_eq!(run(&web, pods, &mut slices), 2);
@@ -217,10 +217,8 @@ fn the_slices_of_an_earlier_service_are_replaced() {
 
 #[test]
 fn each_family_has_its_slice_and_a_slice_that_is_being_deleted_is_replaced() {
-    let (mut web, mut slices) = (
-        service(json!({ "ipFamilies": ["IPv4", "IPv6"] })),
-        BTreeMap::new(),
-    );
+    let mut web = service(json!({ "ipFamilies": ["IPv4", "IPv6"] }));
+    let mut slices = BTreeMap::new();
     run(&web, "1!", &mut slices);
     assert_eq!(print(&slices), "8080: p1!~ | :");
     web.spec.ip_families.pop();

@@ -72,7 +72,8 @@ mod tests {
         };
         let triggers = TriggerTimeTracker::default();
         let next = |pods: &[Arc<Pod>]| triggers.next(&service, pods).map(|at| at.as_second() % 60);
-        let (a, b) = (pod("a", "2026-01-01T00:00:03Z"), pod("b", "2026-01-01T00:00:09Z"));
+        let a = pod("a", "2026-01-01T00:00:03Z");
+        let b = pod("b", "2026-01-01T00:00:09Z");
         assert_eq!(next(&[Arc::clone(&a)]), Some(3));
         assert_eq!(next(&[Arc::clone(&a), Arc::clone(&b)]), Some(9));
         assert_eq!(next(&[b]), None);

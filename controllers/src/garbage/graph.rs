@@ -348,7 +348,8 @@ impl OwnerGraph {
             return true;
         };
         if owner.is_in_other_namespace(dependent) {
-            let (dependent, reference) = (dependent.identity(), reference.clone());
+            let dependent = dependent.identity();
+            let reference = reference.clone();
             found.wrong.push(CrossNamespaceOwner { dependent, reference });
             return true;
         }
@@ -370,7 +371,8 @@ impl OwnerGraph {
             for reference in references {
                 let is_invalid = owner.is_in_other_namespace(dependent);
                 if is_invalid {
-                    let (dependent, reference) = (dependent.identity(), reference.clone());
+                    let dependent = dependent.identity();
+                    let reference = reference.clone();
                     found.wrong.push(CrossNamespaceOwner { dependent, reference });
                 }
                 if is_invalid || !owner.matches(reference) {

@@ -71,7 +71,8 @@ pub(crate) fn start(
 ) {
     let client = starter.client("generic-garbage-collector");
     let recorder = starter.recorder(&client, "garbage-collector-controller");
-    let (reader, metrics) = (starter.reader.clone(), starter.metrics.clone());
+    let reader = starter.reader.clone();
+    let metrics = starter.metrics.clone();
     let quarantine = Quarantine::default();
     // A graph that lacks a dependent would let an owner go too early, so it is built again after a panic.
     let start = move |attempt: CancellationToken| {
@@ -88,7 +89,8 @@ pub(crate) fn start(
             freed: freed.clone(),
         };
         let monitors = ResourceMonitors::new(reader.clone(), client.clone(), listeners, attempt.clone());
-        let (ready, queue) = (Arc::clone(&monitors).synced(), known.queue.clone());
+        let ready = Arc::clone(&monitors).synced();
+        let queue = known.queue.clone();
         let collector = Arc::new(GarbageCollector {
             client: client.clone(),
             known,

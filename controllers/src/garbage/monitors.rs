@@ -210,8 +210,10 @@ impl ResourceMonitors {
     fn follow(&self, resource: ResourceType) -> ResourceMonitor {
         let cache = Cache::<OwnershipMetadata>::new();
         let changes = Arc::clone(&self.changes);
-        let (listeners, stale) = (self.listeners.clone(), Arc::clone(&self.stale));
-        let (group, plural) = (resource.group.to_string(), resource.plural.to_string());
+        let listeners = self.listeners.clone();
+        let stale = Arc::clone(&self.stale);
+        let group = resource.group.to_string();
+        let plural = resource.plural.to_string();
         // Updates of these resources can reduce the usage that quotas count.
         let varies = group.is_empty() && ["services", "persistentvolumeclaims"].contains(&plural.as_str());
         let kind = Arc::new(VersionedKind {

@@ -105,13 +105,11 @@ mod tests {
 
     #[test]
     fn live_owners_keep_an_object() {
-        let (none, orphan) = (
-            GcFinalizers::default(),
-            GcFinalizers {
-                orphan: true,
-                foreground: true,
-            },
-        );
+        let none = GcFinalizers::default();
+        let orphan = GcFinalizers {
+            orphan: true,
+            foreground: true,
+        };
         check("", DependentsState::None, none, &GcDecision::Keep);
         check("ss", DependentsState::Some, none, &GcDecision::Keep);
         check(

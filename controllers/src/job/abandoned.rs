@@ -26,13 +26,15 @@ pub(super) fn start(
     pods: &Cache<Pod>,
 ) {
     let queue = WorkQueue::new();
-    let (changed, owners) = (queue.clone(), jobs.clone());
+    let changed = queue.clone();
+    let owners = jobs.clone();
     pods.on_change(move |change| {
         if let Some(pod) = change.new.filter(|pod| is_abandoned(pod, &owners)) {
             changed.add(pod.metadata.key());
         }
     });
-    let (left, owned) = (queue.clone(), pods.clone());
+    let left = queue.clone();
+    let owned = pods.clone();
     jobs.on_change(move |change| {
         let is_gone =
             |old: &&Arc<WithText<Job>>| change.new.is_none_or(|new| new.metadata.uid != old.metadata.uid);

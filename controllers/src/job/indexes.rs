@@ -33,7 +33,8 @@ impl CompletionIndexes {
             && to >= first - 1
         {
             self.0.remove(&from);
-            (first, last) = (first.min(from), last.max(to));
+            first = first.min(from);
+            last = last.max(to);
         }
         self.0.insert(first, last);
     }

@@ -55,7 +55,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithTex
     let queue = WorkQueue::new();
     let changed = queue.clone();
     jobs.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let (touched, owners) = (queue.clone(), jobs.clone());
+    let touched = queue.clone();
+    let owners = jobs.clone();
     pods.on_change(move |change| {
         for key in owners_of(change, &resources::JOBS.kind, &owners, |job| {
             job.spec.selector.as_ref()
@@ -164,7 +165,8 @@ impl JobController {
         }
         let releases = step.release.iter().map(|name| self.release(&key, name));
         let answers = futures::future::join_all(releases).await;
-        let (mut delete, mut released) = (step.delete, Ok(()));
+        let mut delete = step.delete;
+        let mut released = Ok(());
         for (name, answer) in step.release.iter().zip(answers) {
             // A surplus pod that is deleted with its finalizer would count as failed.
             if answer.is_err() && !step.has_outcome {
@@ -270,7 +272,8 @@ fn common_pod(job: &JobWithText) -> Value {
 /// A pod of a job, with its index if the job is indexed.
 fn pod(mut pod: Value, job: &JobWithText, new: &NewJobPod) -> Value {
     let Some(index) = new.index else { return pod };
-    let (name, suffix) = (&job.metadata().name, format!("-{index}-"));
+    let name = &job.metadata().name;
+    let suffix = format!("-{index}-");
     let prefix: String = name.chars().take(PREFIX_MAX - suffix.len()).collect();
     pod["metadata"]["generateName"] = json!(prefix + &suffix);
     pod["spec"]["hostname"] = json!(format!("{name}-{index}"));

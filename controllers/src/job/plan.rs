@@ -120,7 +120,8 @@ pub(super) struct JobPodCounts<'a> {
 
 impl<'a> JobPodCounts<'a> {
     fn new(view: &JobView<'a>) -> JobPodCounts<'a> {
-        let (job, status) = (view.job, &view.job.status);
+        let job = view.job;
+        let status = &view.job.status;
         let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
         let is_new = |pod: &Pod| {
             tracked(pod)

@@ -68,7 +68,8 @@ fn on_exit_codes(codes: &ExitCodesRequirement, pod: &Pod) -> Option<String> {
             continue;
         };
         if codes.values.contains(&code) == (codes.operator == "In") {
-            let (container, metadata) = (&status.name, &pod.metadata);
+            let container = &status.name;
+            let metadata = &pod.metadata;
             return Some(format!(
                 "Container {container} for pod {}/{} failed with exit code {code}",
                 metadata.namespace, metadata.name

@@ -352,10 +352,8 @@ fn the_pods_with_the_least_progress_are_deleted() {
 #[test]
 fn an_ignored_failure_causes_a_pause() {
     let rule = json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}});
-    let (job, failed) = (
-        job(json!({"podFailurePolicy": {"rules": [rule]}}), json!({})),
-        pod("a-=42"),
-    );
+    let job = job(json!({"podFailurePolicy": {"rules": [rule]}}), json!({}));
+    let failed = pod("a-=42");
     let at = |now: &str| {
         print(&plan(&JobView {
             job: &job,
@@ -469,7 +467,8 @@ fn a_rule_matches_the_type_and_status_of_a_condition() {
 fn a_pod_that_a_client_deletes_causes_a_pause_and_one_that_the_job_deletes_does_not() {
     let job = job(json!({}), json!({}));
     for (word, expected) in [("a~", "!a"), ("a~.", "+1")] {
-        let (pod, now) = (pod(word), "2026-01-01T00:58:30Z".parse().expect("a time"));
+        let pod = pod(word);
+        let now = "2026-01-01T00:58:30Z".parse().expect("a time");
         assert_eq!(
             print(&plan(&JobView {
                 job: &job,

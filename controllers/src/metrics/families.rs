@@ -69,7 +69,8 @@ impl MetricFamilies {
         labels: &[&str],
         value: f64,
     ) {
-        let (labels, mut counted) = (family.series(labels), lock(&self.counted));
+        let labels = family.series(labels);
+        let mut counted = lock(&self.counted);
         let new = || CumulativeFamily {
             help: family.help,
             bounds,

@@ -29,7 +29,8 @@ const PATCHES_MAX: usize = 8;
 const UNKNOWN_MAX: SignedDuration = SignedDuration::from_mins(1);
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources) {
-    let (queue, migrations) = (WorkQueue::new(), Cache::<WithTree<MetadataOnly>>::new());
+    let queue = WorkQueue::new();
+    let migrations = Cache::<WithTree<MetadataOnly>>::new();
     let touched = queue.clone();
     migrations.on_change(move |change| {
         if let Some(new) = change.new.filter(|new| !plan::has_ended(&new.tree)) {
@@ -67,10 +68,8 @@ impl Reconcile for StorageVersionMigrator {
         let mut migration = known.tree.clone();
         let name = resource_of(&migration);
         let catalog = ResourceCatalog::read(&self.client).await?;
-        let (group, plural) = (
-            str_at(&known.tree, "spec.resource.group"),
-            &known.tree["spec"]["resource"]["resource"],
-        );
+        let group = str_at(&known.tree, "spec.resource.group");
+        let plural = &known.tree["spec"]["resource"]["resource"];
         let served = catalog
             .served
             .iter()

@@ -176,10 +176,12 @@ mod tests {
 
     #[test]
     fn another_taint_does_not_postpone_a_planned_eviction() {
-        let (mut pod, zero) = (pod(&["a=30", "b=300", "c=10", "d"]), Instant::now());
+        let mut pod = pod(&["a=30", "b=300", "c=10", "d"]);
+        let zero = Instant::now();
         let mut before = TolerationTimers::default();
         let mut end = |pod: &Pod, now: u64, on_node: &[&str]| {
-            let (old, now) = (std::mem::take(&mut before), zero + Duration::from_secs(now));
+            let old = std::mem::take(&mut before);
+            let now = zero + Duration::from_secs(now);
             before
                 .evict_at(&old, &taints(on_node), pod, now)
                 .map(|at| (at - zero).as_secs())
@@ -190,17 +192,17 @@ mod tests {
         assert_eq!(end(&pod, 15, &["b", "c"]), Some(25));
         assert_eq!(end(&pod, 20, &["d"]), None);
         assert_eq!(end(&pod, 40, &["a"]), Some(70));
-        (
-            pod.metadata.generation,
-            pod.spec.tolerations[0].toleration_seconds,
-        ) = (2, Some(100));
+        pod.metadata.generation = 2;
+        pod.spec.tolerations[0].toleration_seconds = Some(100);
         assert_eq!(end(&pod, 50, &["a"]), Some(140));
     }
 
     /// The controller looks at the node again with every heartbeat.
     #[test]
     fn a_wait_keeps_its_start_until_an_outage() {
-        let (taints, pod, zero) = (taints(&["a"]), pod(&["a=30"]), Instant::now());
+        let taints = taints(&["a"]);
+        let pod = pod(&["a=30"]);
+        let zero = Instant::now();
         let second = |second| zero + Duration::from_secs(second);
         let mut before = TolerationTimers::default();
         for (now, outage_ended, expect) in [(0, 0, 30), (10, 0, 30), (31, 0, 30), (90, 80, 110)] {

@@ -50,7 +50,9 @@ fn lock(missing: &MissingNodes) -> MutexGuard<'_, BTreeMap<String, Instant>> {
 pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
     let queue = WorkQueue::with_retry_max(COUNT_PAUSE);
     let missing = MissingNodes::default();
-    let (deleted, all, absent) = (queue.clone(), pods.clone(), Arc::clone(&missing));
+    let deleted = queue.clone();
+    let all = pods.clone();
+    let absent = Arc::clone(&missing);
     nodes.on_change(move |change| {
         // A node that is deleted a second time gets the whole time again.
         if change.old.is_none() || change.new.is_none() {
@@ -65,7 +67,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, node
                 .for_each(|pod| deleted.add(pod.metadata.key()));
         }
     });
-    let (changed, known) = (queue.clone(), nodes.clone());
+    let changed = queue.clone();
+    let known = nodes.clone();
     pods.on_change(move |change| {
         let Some(pod) = change.new else { return };
         let node = ObjectKey::new("", pod.spec.node_name.clone());
@@ -189,10 +192,8 @@ impl PodGcController {
 
     /// Deletes a pod, and counts the attempt with a reason.
     async fn collect(&self, pod: &Pod, reason: &str, disruption: Option<&str>) -> Result<(), kube::Error> {
-        let (outcome, labels) = (
-            self.delete(pod, disruption).await,
-            [pod.metadata.namespace.as_str(), reason],
-        );
+        let outcome = self.delete(pod, disruption).await;
+        let labels = [pod.metadata.namespace.as_str(), reason];
         // The cache may still have a pod that an earlier pass has deleted.
         if outcome.as_ref().is_err_and(failure::is_not_found) {
             return Ok(());
@@ -207,7 +208,8 @@ impl PodGcController {
     /// for that. `disruption` is the message of the condition that it gets.
     async fn delete(&self, pod: &Pod, disruption: Option<&str>) -> Result<(), kube::Error> {
         let metadata = &pod.metadata;
-        let (namespace, name) = (metadata.namespace.as_str(), metadata.name.as_str());
+        let namespace = metadata.namespace.as_str();
+        let name = metadata.name.as_str();
         if !pod.terminal() {
             let mut patch = json!({ "metadata": { "uid": metadata.uid }, "status": { "phase": "Failed" } });
             if let Some(message) = disruption {

@@ -249,7 +249,9 @@ pub(crate) fn start(
         Duration::ZERO
     };
     let assigned = Arc::<Mutex<AssignedRanges>>::default();
-    let (changed, known, observed) = (queue.clone(), pools.clone(), assigned.clone());
+    let changed = queue.clone();
+    let known = pools.clone();
+    let observed = assigned.clone();
     nodes.on_change(move |change| {
         let key = change.latest().metadata().key();
         let ranges = change.new.map_or(&[][..], |node| &node.spec.pod_cidrs);
@@ -417,7 +419,8 @@ mod tests {
                 .map(|range| (*range).to_owned())
                 .collect::<Vec<String>>()
         });
-        let (mut assigned, is_taken) = (AssignedRanges::default(), |range: &str| taken.contains(&range));
+        let mut assigned = AssignedRanges::default();
+        let is_taken = |range: &str| taken.contains(&range);
         assigned.observe(
             "other",
             &pools,

@@ -106,9 +106,11 @@ pub(crate) fn start(
     let changed = queue.clone();
     let zones = Arc::new(Mutex::new(ZoneHealth::new(starter.settings)));
     export(&starter.metrics, &zones);
-    let (others, counted) = (nodes.clone(), Arc::clone(&zones));
+    let others = nodes.clone();
+    let counted = Arc::clone(&zones);
     nodes.on_change(move |change| {
-        let (key, new) = (change.latest().metadata().key(), change.new.map(Arc::as_ref));
+        let key = change.latest().metadata().key();
+        let new = change.new.map(Arc::as_ref);
         let has_new_pace = counted
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -122,7 +124,8 @@ pub(crate) fn start(
     });
     let renewed = queue.clone();
     leases.on_change(move |change| renewed.add(ObjectKey::new("", change.latest().metadata.name.clone())));
-    let (placed, tainted) = (queue.clone(), nodes.clone());
+    let placed = queue.clone();
+    let tainted = nodes.clone();
     pods.on_change(move |change| {
         let Some(pod) = change.new.filter(|pod| !pod.spec.node_name.is_empty()) else {
             return;
@@ -334,7 +337,8 @@ impl NodeLifecycleController {
 
     /// Marks a silent node, unless it has reported since it was read. Returns its resource version.
     async fn write_conditions(&self, node: &Node, plan: &NodeHealthPlan) -> Result<String, kube::Error> {
-        let (name, version) = (node.metadata.name.as_str(), &node.metadata.resource_version);
+        let name = node.metadata.name.as_str();
+        let version = &node.metadata.resource_version;
         if plan.conditions.is_empty() {
             return Ok(version.clone());
         }
@@ -433,7 +437,8 @@ impl NodeLifecycleController {
             String::new()
         };
         let pace = has_failed.then(|| self.zones().pace(&zone));
-        let (name, now) = (node.metadata.name.as_str(), Instant::now());
+        let name = node.metadata.name.as_str();
+        let now = Instant::now();
         let mut reports = self.lock();
         let Some(report) = reports.get_mut(name) else {
             return EvictionHold::ForCluster;
@@ -472,7 +477,8 @@ impl NodeLifecycleController {
         plan: &NodeHealthPlan,
         report: &LastHeartbeat,
     ) -> Result<(), kube::Error> {
-        let (name, is_silent) = (node.metadata.name.as_str(), plan.wake_at.is_none());
+        let name = node.metadata.name.as_str();
+        let is_silent = plan.wake_at.is_none();
         let has_failed =
             is_silent || (plan.readiness == ReadyStatus::Unknown && node.condition("Ready").is_some());
         if has_failed && (is_silent || !report.are_pods_marked) {
@@ -521,7 +527,8 @@ impl NodeLifecycleController {
             return Ok(None);
         }
         before.begin_after(self.uptime.began());
-        let (pods, now) = (self.pods.group(&on_node(node)), Instant::now());
+        let pods = self.pods.group(&on_node(node));
+        let now = Instant::now();
         let mut waits = TolerationTimers::default();
         let mut ends: Vec<(&Arc<Pod>, Instant)> = Vec::new();
         for pod in &pods {

@@ -85,8 +85,8 @@ impl ZoneHealth {
         if self.cluster.down > 0 && self.cluster.down == self.cluster.total {
             return EvictionRate::Cancelled;
         }
-        let (settings, NodeCount { total, down }) =
-            (&self.settings, self.zones.get(zone).copied().unwrap_or_default());
+        let settings = &self.settings;
+        let NodeCount { total, down } = self.zones.get(zone).copied().unwrap_or_default();
         let is_disrupted =
             down > 2 && down < total && real(down) / real(total) >= settings.unhealthy_zone_share;
         let rate = match is_disrupted {
@@ -205,10 +205,8 @@ mod tests {
 
     #[test]
     fn the_rates_and_thresholds_are_settings() {
-        let (default, groups) = (
-            ControllerSettings::default(),
-            [(3, "Unknown", ""), (2, "True", "")],
-        );
+        let default = ControllerSettings::default();
+        let groups = [(3, "Unknown", ""), (2, "True", "")];
         let healthy = ControllerSettings {
             unhealthy_zone_share: 0.7,
             ..default

@@ -54,7 +54,8 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
     let deleted = TerminatingClaims::default();
     let known = deleted.clone();
     storage.claims.on_change(move |change| {
-        let (key, mut known) = (change.latest().metadata().key(), known.lock());
+        let key = change.latest().metadata().key();
+        let mut known = known.lock();
         match change
             .new
             .filter(|new| plan::need(&new.tree, plan::CLAIM_FINALIZER) == FinalizerChange::Remove)
@@ -64,7 +65,8 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
         };
     });
     queue_on_change(&storage.claims, &queue, plan::CLAIM_FINALIZER);
-    let (touched, claims) = (queue.clone(), storage.claims.clone());
+    let touched = queue.clone();
+    let claims = storage.claims.clone();
     pods.on_change(move |change| {
         // The old pod is another one if a new list has replaced it.
         for pod in change.old.iter().chain(&change.new) {
@@ -112,7 +114,8 @@ fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
     let classes = Cache::<ProtectedObject>::new();
     queue_on_change(&classes, &queue, plan::CLASS_FINALIZER);
     for users in [&storage.claims, &storage.volumes] {
-        let (touched, classes) = (queue.clone(), classes.clone());
+        let touched = queue.clone();
+        let classes = classes.clone();
         users.on_change(move |_| {
             let deleting = classes
                 .all()
@@ -145,12 +148,14 @@ fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
 }
 
 pub(crate) fn start_groups(starter: &mut ControllerContext<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
-    let (queue, groups) = (WorkQueue::new(), Cache::<ProtectedObject>::new());
+    let queue = WorkQueue::new();
+    let groups = Cache::<ProtectedObject>::new();
     let finalizer = kinds::scheduling::pod_group::FINALIZER;
     queue_on_change(&groups, &queue, finalizer);
     let touched = queue.clone();
     pods.on_change(move |change| {
-        let (pod, has_ended) = (change.latest(), change.new.is_none_or(|new| new.terminal()));
+        let pod = change.latest();
+        let has_ended = change.new.is_none_or(|new| new.terminal());
         if let Some(group) = pod.spec.scheduling_group.as_ref().filter(|_| has_ended) {
             touched.add(group.key(&pod.metadata));
         }

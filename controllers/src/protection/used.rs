@@ -79,7 +79,8 @@ impl Reconcile for UsedVolumeController {
             .claims()
             .map(|name| ObjectKey::new(key.namespace.as_str(), name))
             .collect();
-        let (mut next, mut result) = (Action::AwaitChange, Ok(()));
+        let mut next = Action::AwaitChange;
+        let mut result = Ok(());
         for key in claims {
             let claim = self.claims.get(&key);
             let volume = claim.as_ref().and_then(|claim| {

@@ -70,8 +70,10 @@ struct UncountedQuotaController {
 }
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> QuotaUsageListener {
-    let (freed, urgent) = (QuotaUsageListener::default(), WorkQueue::new());
-    let (counted, uncounted) = (freed.queue.clone(), urgent.clone());
+    let freed = QuotaUsageListener::default();
+    let urgent = WorkQueue::new();
+    let counted = freed.queue.clone();
+    let uncounted = urgent.clone();
     freed.quotas.on_change(move |change| {
         let Some(quota) = change.new else { return };
         // Other changes come from admission or from this controller.
@@ -86,7 +88,10 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
     });
     let ended = freed.clone();
     pods.on_change(move |change| {
-        let (Some(old), Some(new)) = (change.old, change.new) else {
+        let Some(old) = change.old else {
+            return;
+        };
+        let Some(new) = change.new else {
             return;
         };
         // A forced deletion ends the grace period of a pod that a finalizer keeps.
@@ -118,7 +123,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
 
 /// Whether the status of a quota has its limits, and a usage for each.
 fn is_counted(quota: &Value) -> bool {
-    let (hard, status) = (&quota["spec"]["hard"], &quota["status"]);
+    let hard = &quota["spec"]["hard"];
+    let status = &quota["status"];
     *hard == status["hard"]
         && hard
             .as_object()

@@ -71,7 +71,8 @@ pub(crate) fn start(
     let queue = WorkQueue::new();
     let changed = queue.clone();
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let (touched, owners) = (queue.clone(), sets.clone());
+    let touched = queue.clone();
+    let owners = sets.clone();
     pods.on_change(move |change| {
         for key in owners_of(change, &kind.resource.kind, &owners, |set| selector(set)) {
             touched.add(key);
@@ -156,9 +157,10 @@ impl Reconcile for ReplicaSetController {
             Some(action) => self.execute(&set, action).await,
             None => Ok(0),
         };
-        let (created, failure) = (*created.as_ref().unwrap_or(&0), created.err());
+        let created_count = *created.as_ref().unwrap_or(&0);
+        let failure = created.err();
         let words = failure.as_ref().map(failure::message);
-        let mut status = plan::with_created(plan::status(&view, words.as_deref()), created);
+        let mut status = plan::with_created(plan::status(&view, words.as_deref()), created_count);
         status.terminating_replicas = status
             .terminating_replicas
             .filter(|_| self.kind.counts_terminating);

@@ -60,7 +60,9 @@ impl AffinityFilterState {
         (placed, node): (&PlacedPod, &Node),
         by: i64,
     ) {
-        let (other, rules, namespaces) = (&*placed.pod, &incoming.rules, snapshot.namespaces());
+        let other = &*placed.pod;
+        let rules = &incoming.rules;
+        let namespaces = snapshot.namespaces();
         if !incoming
             .meter
             .spend(rules.affinity.steps + rules.anti.steps + incoming.marks.steps())

@@ -145,14 +145,12 @@ fn check_keys(file: &ConfigField<'_>) -> Result<(), String> {
     let mut unknown = values::keys::unknown(file.tree, &shape, "");
     for profile in file.get("profiles").items()? {
         for entry in profile.get("pluginConfig").items()? {
-            let (args, known) = (
-                entry.get("args"),
-                entry
-                    .get("name")
-                    .required::<SchedulerPlugin>()
-                    .ok()
-                    .and_then(shape_of_arguments),
-            );
+            let args = entry.get("args");
+            let known = entry
+                .get("name")
+                .required::<SchedulerPlugin>()
+                .ok()
+                .and_then(shape_of_arguments);
             if let Some(known) = known {
                 unknown.extend(values::keys::unknown(
                     args.tree,
@@ -308,13 +306,14 @@ fn arguments(
 }
 
 fn default_spread(profile: &mut SchedulerProfile, args: &ConfigField<'_>) -> Result<(), String> {
-    let (kind, constraints) = (
-        args.get("defaultingType"),
-        args.get("defaultConstraints").items()?,
-    );
+    let kind = args.get("defaultingType");
+    let constraints = args.get("defaultConstraints").items()?;
     match kind.or("System".to_owned())?.as_str() {
         "System" if constraints.is_empty() => return Ok(()),
-        "List" => (profile.default_spread, profile.is_system_spread) = (Vec::new(), false),
+        "List" => {
+            profile.default_spread = Vec::new();
+            profile.is_system_spread = false;
+        }
         _ => return Err(kind.wrong("must be List, or System without defaultConstraints")),
     }
     for constraint in constraints {
@@ -338,7 +337,8 @@ fn strategy(profile: &mut SchedulerProfile, field: &ConfigField<'_>) -> Result<(
         "MostAllocated" => profile.shape = vec![(0, 0), (100, 100)],
         "RequestedToCapacityRatio" => {
             let shape = field.get("requestedToCapacityRatio").get("shape");
-            (profile.shape, profile.is_ratio) = (points(&shape)?, true);
+            profile.shape = points(&shape)?;
+            profile.is_ratio = true;
             if profile.shape.is_empty() {
                 return Err(shape.wrong("at least one point is required"));
             }

@@ -79,10 +79,8 @@ pub(crate) fn schedule(
     if !class.incoming.meter.is_exceeded() {
         return decision;
     }
-    let (message, preemption) = (
-        class.incoming.meter.refusal(),
-        PreemptionResult::NotHelpful(String::new()),
-    );
+    let message = class.incoming.meter.refusal();
+    let preemption = PreemptionResult::NotHelpful(String::new());
     ScheduleResult::Unschedulable {
         message,
         plugins: BTreeSet::new(),
@@ -163,7 +161,8 @@ fn filtered<'a>(
     advice: Option<&ExtenderResults>,
     tie: usize,
 ) -> FilteredNodes<'a> {
-    let (snapshot, profile) = (attempt.snapshot, &attempt.class.incoming.profile);
+    let snapshot = attempt.snapshot;
+    let profile = &attempt.class.incoming.profile;
     let enough = profile.sample(snapshot.count());
     let nodes: &mut dyn Iterator<Item = _> =
         match named_nodes(attempt.pod).filter(|_| profile.filters.has(SchedulerPlugin::NodeAffinity)) {

@@ -145,7 +145,8 @@ impl Scheduler {
             SET_ASIDE.to_owned(),
         );
         if self.is_schedulable(pod) {
-            let (scheduler, pod) = (Arc::clone(self), Arc::clone(pod));
+            let scheduler = Arc::clone(self);
+            let pod = Arc::clone(pod);
             tokio::spawn(async move {
                 scheduler
                     .write_condition(&pod, ("SchedulerError", SET_ASIDE), None)
@@ -264,7 +265,8 @@ impl Scheduler {
         if assignment.volumes.is_empty() && assignment.devices.is_empty() {
             return;
         }
-        let (mut state, now) = (self.lock(), controller_runtime::clock::now());
+        let mut state = self.lock();
+        let now = controller_runtime::clock::now();
         state.snapshot.storage.release(&assignment.volumes);
         for reservation in &assignment.devices {
             reservation.release(&mut state.snapshot.devices);
@@ -289,7 +291,8 @@ impl Scheduler {
         {
             return extender.bind(pod, node).await.map_err(BindError::Failed);
         }
-        let (namespace, name) = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());
+        let namespace = pod.metadata.namespace.as_str();
+        let name = pod.metadata.name.as_str();
         let binding = json!({
             "apiVersion": "v1",
             "kind": "Binding",

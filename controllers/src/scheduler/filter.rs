@@ -53,7 +53,8 @@ impl IncomingPod {
             .map(|(name, _)| name.to_owned())
             .collect();
         let rules = AffinityRules::of(pod).unwrap_or_default();
-        let (spec, images) = (&pod.spec, present_images(pod, snapshot));
+        let spec = &pod.spec;
+        let images = present_images(pod, snapshot);
         let lists = spec.topology_spread_constraints.len() + spec.volumes.len() + images.len();
         IncomingPod {
             node_steps: 1
@@ -126,7 +127,8 @@ pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> 
     if !incoming.spend_on(node) {
         return Some(NodeRejection::unexamined());
     }
-    let (pod, profile) = (&*incoming.pod, &incoming.profile);
+    let pod = &*incoming.pod;
+    let profile = &incoming.profile;
     let check = |plugin, rejects: bool, reason| {
         (rejects && profile.filters.has(plugin))
             .then(|| NodeRejection::new(plugin, reason, plugin != SchedulerPlugin::NodePorts))

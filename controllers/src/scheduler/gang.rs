@@ -31,7 +31,8 @@ impl Scheduler {
         let Some((missing, pods)) = self.gather(&group, first) else {
             return;
         };
-        let (mut tried, mut spent) = (Vec::new(), 0_usize);
+        let mut tried = Vec::new();
+        let mut spent = 0_usize;
         let steps_max = ATTEMPTS_MAX * self.lock().snapshot.meter().max();
         for (pod, attempt) in pods {
             let advice = match spent < steps_max {
@@ -56,7 +57,8 @@ impl Scheduler {
             }
         }
         let refusal = {
-            let (state, now) = (&mut *self.lock(), controller_runtime::clock::now());
+            let state = &mut *self.lock();
+            let now = controller_runtime::clock::now();
             // A pod may have been deleted or bound while an extender was asked.
             tried.retain(|(pod, decision, _)| state.let_go(pod, decision));
             let mut decisions: Vec<_> = tried.iter_mut().map(|(_, decision, _)| decision).collect();
@@ -81,7 +83,8 @@ impl Scheduler {
 
     /// Returns the number of pods that must get a node in this cycle, and the pods to try. `None` if the group waits.
     fn gather(&self, group: &ObjectKey, first: GangMember) -> Option<(usize, Vec<GangMember>)> {
-        let (state, now) = (&mut *self.lock(), controller_runtime::clock::now());
+        let state = &mut *self.lock();
+        let now = controller_runtime::clock::now();
         let Some(quorum) = state.groups.quorum(group) else {
             state.pending.unschedulable(
                 &first.0.metadata.uid,
@@ -141,7 +144,8 @@ impl Scheduler {
             .acquire_owned()
             .await
             .expect("never closed");
-        let (client, group) = (self.client.clone(), group.clone());
+        let client = self.client.clone();
+        let group = group.clone();
         tokio::spawn(async move {
             let status = (group.namespace.as_str(), group.name.as_str(), "status");
             let written = client

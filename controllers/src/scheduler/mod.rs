@@ -240,7 +240,8 @@ impl Scheduler {
     }
 
     fn pod_changed(self: &Arc<Self>, change: &CacheChange<'_, Pod>) {
-        let (metadata, mut state) = (&change.latest().metadata, self.lock());
+        let metadata = &change.latest().metadata;
+        let mut state = self.lock();
         let aside = change
             .new
             .filter(|new| !new.terminal() && self.quarantine.has(&new.metadata.uid));
@@ -327,7 +328,8 @@ impl Scheduler {
 
     fn node_changed(&self, change: &CacheChange<'_, Node>) {
         let now = controller_runtime::clock::now();
-        let (metadata, mut state) = (&change.latest().metadata, self.lock());
+        let metadata = &change.latest().metadata;
+        let mut state = self.lock();
         let new = change.new.filter(|_| !self.quarantine.has(&metadata.uid));
         self.quarantine.blaming(&metadata.uid, &metadata.name, || {
             let Some(new) = new else {

@@ -54,7 +54,8 @@ pub(crate) fn candidates(
     let profile = &attempt.class.incoming.profile;
     let enough = (helpful.len() * profile.candidates_percent / 100).max(profile.candidates_min);
     let (before, after) = helpful.split_at(random % helpful.len().max(1));
-    let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
+    let mut candidates = Vec::new();
+    let mut reasons = Vec::new();
     for (node, state, _) in after.iter().chain(before) {
         match shared_victims(attempt, node, state) {
             Ok(victims) => candidates.push(victims),
@@ -146,7 +147,8 @@ fn victims(
     }
     lower.sort_by_key(|placed| importance(&placed.pod));
     let (violating, allowed) = by_budget(&lower, attempt.snapshot);
-    let (mut victims, mut violations) = (Vec::new(), 0);
+    let mut victims = Vec::new();
+    let mut violations = 0;
     let ordered = violating.into_iter().map(|placed| (placed, true));
     for (placed, violates) in ordered.chain(allowed.into_iter().map(|placed| (placed, false))) {
         attempt.with(placed, node, &mut left);

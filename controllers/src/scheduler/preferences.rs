@@ -78,10 +78,8 @@ impl AffinityScoreState {
             return Vec::new();
         }
         let sums: Vec<i64> = nodes.iter().map(|(node, _)| self.points.sum(node)).collect();
-        let (least, most) = (
-            sums.iter().min().copied().unwrap_or(0),
-            sums.iter().max().copied().unwrap_or(0),
-        );
+        let least = sums.iter().min().copied().unwrap_or(0);
+        let most = sums.iter().max().copied().unwrap_or(0);
         sums.into_iter()
             .map(|sum| {
                 if most == least {
@@ -136,7 +134,8 @@ impl AffinityScoreState {
         }
         let sums: Vec<Option<i64>> = costs.into_iter().map(|cost| Some(cost?.round() as i64)).collect();
         let known = || sums.iter().flatten().copied();
-        let (least, most) = (known().min().unwrap_or(0), known().max().unwrap_or(0));
+        let least = known().min().unwrap_or(0);
+        let most = known().max().unwrap_or(0);
         let score = |sum: i64| {
             if most == 0 {
                 MAX

@@ -498,10 +498,8 @@ mod tests {
         let mut pending = SchedulingQueue::default();
         let pods = "a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 a!".split(' ');
         for (uid, second) in pods.zip(0..) {
-            let (metadata, priority) = (
-                json!({ "uid": uid, "namespace": &uid[..1] }),
-                i32::from(uid == "a!"),
-            );
+            let metadata = json!({ "uid": uid, "namespace": &uid[..1] });
+            let priority = i32::from(uid == "a!");
             let pod = json!({ "metadata": metadata, "spec": { "priority": priority } });
             pending.put(json_tree::from_value(pod).unwrap(), at(second));
         }

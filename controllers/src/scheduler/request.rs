@@ -110,7 +110,8 @@ impl PodRequests {
     /// costs much less than [`PodRequests::of`].
     pub(crate) fn has_same_causes(one: &Pod, other: &Pod) -> bool {
         fn causes(pod: &Pod) -> impl PartialEq {
-            let (spec, status) = (&pod.spec, &pod.status);
+            let spec = &pod.spec;
+            let status = &pod.status;
             let statuses = [&status.container_statuses, &status.init_container_statuses]
                 .map(|all| all.iter().any(|one| one.resources.is_some()).then_some(all));
             let held = (
@@ -165,7 +166,8 @@ fn with_defaults(requests: AmountsByName) -> AmountsByName {
 
 /// The requests of the whole pod. `adjusted` is applied to those of each container.
 fn total(pod: &Pod, adjusted: fn(AmountsByName) -> AmountsByName) -> ResourceAmounts {
-    let (spec, status) = (&pod.spec, &pod.status);
+    let spec = &pod.spec;
+    let status = &pod.status;
     let requests = |container: &Container, statuses: &[ContainerStatus]| {
         let mut requests = by_name(&container.resources.requests);
         if let Some(status) = statuses.iter().find(|status| status.name == container.name)
@@ -288,9 +290,11 @@ mod tests {
             });
             json_tree::from_value(pod).unwrap()
         };
-        let (pods, mut same) = (Vec::from_iter((0..512).map(pod)), 0);
+        let pods = Vec::from_iter((0..512).map(pod));
+        let mut same = 0;
         for (at, bit) in (0..pods.len()).flat_map(|at| (0..9).map(move |bit| (at, bit))) {
-            let (one, other) = (&pods[at], &pods[at ^ (1 << bit)]);
+            let one = &pods[at];
+            let other = &pods[at ^ (1 << bit)];
             if PodRequests::has_same_causes(one, other) {
                 assert_eq!(PodRequests::of(one), PodRequests::of(other), "{at} {bit}");
                 same += 1;

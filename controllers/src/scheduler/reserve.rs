@@ -67,7 +67,8 @@ impl Scheduler {
     }
 
     async fn write_claim(&self, pod: &Pod, claim: &mut Value, allocation: &Value) -> Result<(), String> {
-        let (key, uid) = (key_of(claim), claim["metadata"]["uid"].clone());
+        let key = key_of(claim);
+        let uid = claim["metadata"]["uid"].clone();
         for _ in 0..WRITES_MAX {
             let is_changed = claim["metadata"]["uid"] != uid
                 || !claim["metadata"]["deletionTimestamp"].is_null()
@@ -125,7 +126,8 @@ impl Scheduler {
         requests: &[Value],
         mappings: &[Value],
     ) -> Result<Value, kube::Error> {
-        let (namespace, name) = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());
+        let namespace = pod.metadata.namespace.as_str();
+        let name = pod.metadata.name.as_str();
         let claim = json!({
             "apiVersion": RESOURCE_CLAIMS.api_version(),
             "kind": "ResourceClaim",
@@ -150,7 +152,8 @@ impl Scheduler {
 
     /// Whether the snapshot has a written claim, and the drivers have set the binding conditions of its devices.
     fn is_ready(&self, pod: &Pod, written: &Value) -> Result<bool, String> {
-        let (state, key) = (self.lock(), key_of(written));
+        let state = self.lock();
+        let key = key_of(written);
         state.check_preparing(pod)?;
         if state.claims_position
             < controller_runtime::metadata::position(str_at(written, "metadata.resourceVersion"))
@@ -180,7 +183,8 @@ impl Scheduler {
                     .find(|condition| condition["type"] == *kind && condition["status"] == "True")
             };
             if let Some(failed) = list_at(result, "bindingFailureConditions").iter().find_map(met) {
-                let (reason, message) = (str_at(failed, "reason"), str_at(failed, "message"));
+                let reason = str_at(failed, "reason");
+                let message = str_at(failed, "message");
                 return Err(format!(
                     "device binding failed: claim={}, reason={reason}, message={message:?}",
                     key.name
@@ -195,7 +199,8 @@ impl Scheduler {
 
     /// Ends the reservation of a claim for a pod, and frees its devices unless other pods use them.
     pub(super) async fn give_up(&self, pod: &Pod, claim: &Value, deallocate: DeallocationScope) {
-        let (key, uid) = (key_of(claim), &claim["metadata"]["uid"]);
+        let key = key_of(claim);
+        let uid = &claim["metadata"]["uid"];
         let write = async {
             // A binding without an answer may have succeeded.
             let live: Value = self.client.get(&PODS, &key.namespace, &pod.metadata.name).await?;

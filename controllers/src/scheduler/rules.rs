@@ -43,7 +43,8 @@ impl AffinityTerm {
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.push(owner.metadata.namespace.clone());
         }
-        let (same, different) = (&term.match_label_keys, &term.mismatch_label_keys);
+        let same = &term.match_label_keys;
+        let different = &term.mismatch_label_keys;
         AffinityTerm {
             key: term.topology_key.clone(),
             weight,
@@ -100,10 +101,8 @@ impl AffinityRules {
 
     /// `None` if the pod has no rules, as most pods.
     pub(crate) fn of(pod: &Pod) -> Option<Arc<AffinityRules>> {
-        let (near, apart) = (
-            &pod.spec.affinity.pod_affinity,
-            &pod.spec.affinity.pod_anti_affinity,
-        );
+        let near = &pod.spec.affinity.pod_affinity;
+        let apart = &pod.spec.affinity.pod_anti_affinity;
         let required =
             |terms: &[PodAffinityTerm]| terms.iter().map(|term| AffinityTerm::of(term, pod, 0)).collect();
         let liked = near.preferred.iter().map(|term| (term, 1));

@@ -113,7 +113,9 @@ fn allocated(
     state: &NodeState,
     usage: &impl Fn(&str) -> Option<NodeResourceUsage>,
 ) -> i64 {
-    let (profile, mut sum, mut weights) = (&incoming.profile, 0, 0);
+    let profile = &incoming.profile;
+    let mut sum = 0;
+    let mut weights = 0;
     for (name, weight) in &profile.scored {
         let Some(NodeResourceUsage {
             allocatable,
@@ -142,10 +144,8 @@ fn allocated(
 
 /// Higher if the pod makes the usage of the resources more balanced.
 fn balanced(incoming: &IncomingPod, usage: &impl Fn(&str) -> Option<NodeResourceUsage>) -> i64 {
-    let (exact, names) = (
-        &incoming.request.exact,
-        incoming.profile.balanced.iter().map(|(name, _)| name),
-    );
+    let exact = &incoming.request.exact;
+    let names = incoming.profile.balanced.iter().map(|(name, _)| name);
     if names.clone().all(|name| exact.get(name) == 0) {
         return 0;
     }

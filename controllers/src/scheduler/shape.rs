@@ -4,9 +4,11 @@
 
 /// The value of a line through the points at the percentage `part` of `whole`, rounded down.
 pub(super) fn shaped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
-    let (at, whole) = (i128::from(part) * 100, i128::from(whole));
+    let at = i128::from(part) * 100;
+    let whole = i128::from(whole);
     let next = points.partition_point(|(percent, _)| i128::from(*percent) * whole < at);
-    let ((left, low), (right, high)) = (points[next.saturating_sub(1)], points[next.min(points.len() - 1)]);
+    let (left, low) = points[next.saturating_sub(1)];
+    let (right, high) = points[next.min(points.len() - 1)];
     let rise = i128::from(high - low) * (at - i128::from(left) * whole);
     let run = i128::from(right - left) * whole;
     // A division of 128 bits is a call that takes longer than the rest of a score.
@@ -23,7 +25,8 @@ pub(super) fn shaped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
 pub(super) fn stepped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
     let at = i64::try_from(i128::from(part.clamp(0, whole)) * 100 / i128::from(whole)).unwrap_or(100);
     let next = points.partition_point(|(percent, _)| *percent < at);
-    let ((left, low), (right, high)) = (points[next.saturating_sub(1)], points[next.min(points.len() - 1)]);
+    let (left, low) = points[next.saturating_sub(1)];
+    let (right, high) = points[next.min(points.len() - 1)];
     low + ((high - low) * (at - left))
         .checked_div(right - left)
         .unwrap_or(0)

@@ -205,7 +205,8 @@ impl SchedulerSnapshot {
             self.drop_if_empty(&before);
         }
         if !node.is_empty() {
-            let (slot, placed) = (self.slot_for(node), PlacedPod::new(Arc::clone(pod), []));
+            let slot = self.slot_for(node);
+            let placed = PlacedPod::new(Arc::clone(pod), []);
             self.states[slot].nominated.push(placed.clone());
             self.nominated.insert(uid.clone(), node.to_owned());
             self.record(placed, slot, 0);

@@ -426,7 +426,8 @@ impl<'a> PodVolumeClaims<'a> {
         if !waits || !volume.is_empty() {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
-        let (reserved, selected) = (&self.storage.reserved, self.storage.selected(claim));
+        let reserved = &self.storage.reserved;
+        let selected = self.storage.selected(claim);
         let free = self.storage.volumes.values().filter(|volume| {
             selected.is_none()
                 && reserved

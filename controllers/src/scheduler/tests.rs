@@ -487,10 +487,8 @@ fn claims_choose_the_node_of_their_volume() {
 #[test]
 fn huge_requests_do_not_overflow() {
     let container = json!({ "image": "web", "resources": { "requests": { "memory": "5E", "cpu": "5E" } } });
-    let (huge, nodes) = (
-        pod("h", json!({ "containers": [container, container] })),
-        [node("a1", json!({}))],
-    );
+    let huge = pod("h", json!({ "containers": [container, container] }));
+    let nodes = [node("a1", json!({}))];
     let mut snapshot = SchedulerSnapshot::default();
     snapshot.put_node(Arc::clone(&nodes[0]));
     assert!(result(&huge, &snapshot).contains("1 Insufficient cpu, 1 Insufficient memory"));

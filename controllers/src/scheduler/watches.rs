@@ -169,8 +169,9 @@ impl SchedulerWatches<'_> {
         let scheduler = Arc::downgrade(self.scheduler);
         cache.on_change(move |change| {
             if let Some(scheduler) = scheduler.upgrade() {
-                let (latest, quarantine, mut state) =
-                    (change.latest(), &scheduler.quarantine, scheduler.lock());
+                let latest = change.latest();
+                let quarantine = &scheduler.quarantine;
+                let mut state = scheduler.lock();
                 let new = change.new.filter(|new| !quarantine.has(new.uid())).cloned();
                 quarantine.blaming(latest.uid(), latest.key(), || put(&mut state, latest.key(), new));
                 drop(state);
@@ -200,7 +201,8 @@ impl SchedulerWatches<'_> {
                     .for_each(|uid| state.pending.retry(uid, controller_runtime::clock::now()));
             }
         });
-        let (wanted, cancel) = (Arc::clone(&self.scheduler.has_groups), self.cancel.clone());
+        let wanted = Arc::clone(&self.scheduler.has_groups);
+        let cancel = self.cancel.clone();
         let follow = cache.follow(
             self.client.clone(),
             WatchSource::all(&resources::POD_GROUPS),
@@ -224,7 +226,8 @@ impl SchedulerWatches<'_> {
             cache: cache.clone(),
             are_unknown: true,
         };
-        let (scheduler, known) = (Arc::downgrade(self.scheduler), CancellationToken::new());
+        let scheduler = Arc::downgrade(self.scheduler);
+        let known = CancellationToken::new();
         let first = known.clone().cancelled_owned();
         self.started.1.push(Box::pin(async move {
             tokio::time::timeout(RULES_WAIT_MAX, first)
@@ -242,7 +245,8 @@ impl SchedulerWatches<'_> {
                 known.cancel();
             }
         };
-        let (client, cancel) = (self.client.clone(), self.cancel.clone());
+        let client = self.client.clone();
+        let cancel = self.cancel.clone();
         self.started.0.push(tokio::spawn(async move {
             cancel
                 .run_until_cancelled(rules::follow(cache, client, &has_devices, set_known))

@@ -37,14 +37,17 @@ struct ServiceCidrController {
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>) {
     let queue = WorkQueue::new();
-    let (ranges, addresses) = (Cache::<ServiceCidr>::new(), Cache::<MetadataOnly>::new());
+    let ranges = Cache::<ServiceCidr>::new();
+    let addresses = Cache::<MetadataOnly>::new();
     // A new range may contain the addresses that prevent the deletion of another.
-    let (changed, all) = (queue.clone(), ranges.clone());
+    let changed = queue.clone();
+    let all = ranges.clone();
     ranges.on_change(move |change| {
         changed.add(change.latest().metadata.key());
         add_deleting(&changed, &all);
     });
-    let (freed, all) = (queue.clone(), ranges.clone());
+    let freed = queue.clone();
+    let all = ranges.clone();
     addresses.on_change(move |change| {
         if change.new.is_none() {
             add_deleting(&freed, &all);
@@ -128,7 +131,8 @@ impl Reconcile for ServiceCidrController {
 
 impl ServiceCidrController {
     async fn execute(&self, range: &ServiceCidr, action: &ServiceCidrAction) -> Result<(), kube::Error> {
-        let (name, uid) = (range.metadata.name.as_str(), range.metadata.uid.as_str());
+        let name = range.metadata.name.as_str();
+        let uid = range.metadata.uid.as_str();
         let (part, kind, patch) = match action {
             ServiceCidrAction::WaitUntil(_) => return Ok(()),
             ServiceCidrAction::AddFinalizer => {

@@ -30,10 +30,8 @@ struct SimulatedLeaseController {
 }
 
 pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
-    let (queue, leases) = (
-        WorkQueue::with_retry_max(Duration::from_secs(5)),
-        Cache::<Lease>::new(),
-    );
+    let queue = WorkQueue::with_retry_max(Duration::from_secs(5));
+    let leases = Cache::<Lease>::new();
     let due = queue.clone();
     nodes.on_change(move |change| {
         if let Some(node) = change.new.filter(|node| is_simulated(node)) {
@@ -66,7 +64,8 @@ impl Reconcile for SimulatedLeaseController {
         let Some(node) = self.nodes.get(key).filter(|node| is_simulated(node)) else {
             return Ok(Action::AwaitChange);
         };
-        let (name, now) = (key.name.as_str(), controller_runtime::clock::now());
+        let name = key.name.as_str();
+        let now = controller_runtime::clock::now();
         let stored = self.leases.get(&ObjectKey::new(NAMESPACE, name));
         if let Some(lease) = &stored {
             let age = lease

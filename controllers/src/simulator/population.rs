@@ -39,7 +39,8 @@ pub fn populate(
         if let Some(count) = count {
             resize(&client, count, &cluster_cidrs).await?;
         }
-        let (nodes, leases) = (Cache::<Node>::new(), Cache::<MetadataOnly>::new());
+        let nodes = Cache::<Node>::new();
+        let leases = Cache::<MetadataOnly>::new();
         let of_nodes = WatchSource::metadata(&resources::LEASES).namespace(leases::NAMESPACE);
         tokio::select! {
             () = nodes.follow(client.clone(), WatchSource::all(&resources::NODES), CancellationToken::new()) => {}

@@ -104,7 +104,8 @@ impl Reconcile for SimulatedProvisioner {
 
 impl SimulatedProvisioner {
     async fn provision(&self, claim: &Value) -> Result<(), kube::Error> {
-        let (name, spec) = (provisioning::volume_name(claim), &claim["spec"]);
+        let name = provisioning::volume_name(claim);
+        let spec = &claim["spec"];
         let class = crate::volumes::plan::class_of(claim);
         let class: Value = self.client.get(&resources::STORAGE_CLASSES, "", class).await?;
         let volume = json!({
@@ -128,10 +129,8 @@ impl SimulatedProvisioner {
     }
 
     async fn enlarge(&self, key: &ObjectKey, claim: &Value) -> Result<(), kube::Error> {
-        let (wanted, name) = (
-            str_at(claim, "spec.resources.requests.storage"),
-            str_at(claim, "spec.volumeName"),
-        );
+        let wanted = str_at(claim, "spec.resources.requests.storage");
+        let name = str_at(claim, "spec.volumeName");
         let present = quantity::whole(str_at(claim, "status.capacity.storage"));
         if present.is_none() || quantity::whole(wanted) <= present {
             return Ok(());

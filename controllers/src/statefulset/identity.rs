@@ -117,7 +117,8 @@ pub(super) fn claim_owners(
     is_condemned: bool,
     claim: &ObjectMetadata,
 ) -> Option<Vec<OwnerReference>> {
-    let (sets, pods) = (&resources::STATEFUL_SETS, &resources::PODS);
+    let sets = &resources::STATEFUL_SETS;
+    let pods = &resources::PODS;
     let names = |owner: &OwnerReference, kind: &str, version: &str, object: &ObjectMetadata| {
         owner.kind == kind && owner.api_version == version && owner.name == object.name
     };

@@ -57,16 +57,19 @@ pub(crate) fn start(
     let queue = WorkQueue::new();
     let changed = queue.clone();
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let (touched, owners) = (queue.clone(), sets.clone());
+    let touched = queue.clone();
+    let owners = sets.clone();
     pods.on_change(move |change| {
         for key in owners_of(change, "StatefulSet", &owners, |set| set.spec.selector.as_ref()) {
             touched.add(key);
         }
     });
-    let (affected, owners) = (queue.clone(), sets.clone());
+    let affected = queue.clone();
+    let owners = sets.clone();
     claims.on_change(move |change| {
         let has_same_owners = |(old, new): (&Arc<CachedClaim>, &Arc<CachedClaim>)| {
-            let (old, new) = (old.metadata(), new.metadata());
+            let old = old.metadata();
+            let new = new.metadata();
             old.uid == new.uid && old.owner_references == new.owner_references
         };
         if change.old.zip(change.new).is_some_and(has_same_owners) {
@@ -205,7 +208,8 @@ impl StatefulSetController {
         if set.status == plan.status {
             return Ok(());
         }
-        let (client, kind) = (&self.control.client, &resources::STATEFUL_SETS);
+        let client = &self.control.client;
+        let kind = &resources::STATEFUL_SETS;
         if let Some(position) = write_status(client, kind, set.tree(), json!(plan.status)).await? {
             self.set_written
                 .wrote(&set.metadata().key(), position, controller_runtime::clock::now());
@@ -221,9 +225,12 @@ impl StatefulSetController {
         revisions: &WorkloadRevisions,
         plan: &StatefulSetPlan,
     ) -> Result<(), kube::Error> {
-        let (mut created, mut ended, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+        let mut created = Vec::new();
+        let mut ended = Vec::new();
+        let mut deleted = Vec::new();
         let mut claims = BTreeMap::<i64, Vec<usize>>::new();
-        let (mut failed, mut unowned) = (None, BTreeSet::new());
+        let mut failed = None;
+        let mut unowned = BTreeSet::new();
         for action in &plan.actions {
             match action {
                 StatefulSetAction::Create { ordinal, revision } => created.push((*ordinal, revision)),
@@ -358,7 +365,8 @@ impl StatefulSetController {
         claim: &str,
         owners: &[OwnerReference],
     ) -> Result<bool, kube::Error> {
-        let (planned, client) = (set.metadata(), &self.control.client);
+        let planned = set.metadata();
+        let client = &self.control.client;
         let namespace = &planned.namespace;
         let Some(cached) = self.claims.get(&ObjectKey::new(namespace.clone(), claim)) else {
             return Ok(true);

@@ -127,7 +127,8 @@ impl<'a> StatefulSetPlanner<'a> {
 
     /// Creates missing pods and deletes those that are too many.
     fn replicas(&mut self) -> ControlFlow<()> {
-        let (wanted, mut pods) = (self.ordinals(), self.by_ordinal());
+        let wanted = self.ordinals();
+        let mut pods = self.by_ordinal();
         // The retention policy also holds for the claims of pods that never become ready, and of those behind them.
         for (ordinal, pod) in pods.range(wanted.start..wanted.end.max(wanted.start)) {
             if !self.is_ordered || !pod.metadata.deleting() {
@@ -163,7 +164,8 @@ impl<'a> StatefulSetPlanner<'a> {
     fn keep(&mut self, ordinal: i64, pod: &Pod) -> ControlFlow<()> {
         if pod.terminal() {
             if !pod.metadata.deleting() {
-                let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
+                let name = pod.metadata.name.clone();
+                let uid = pod.metadata.uid.clone();
                 self.plan
                     .actions
                     .push(StatefulSetAction::DeleteEnded { ordinal, name, uid });
@@ -290,7 +292,8 @@ impl<'a> StatefulSetPlanner<'a> {
     }
 
     fn delete(&mut self, pod: &Pod) {
-        let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
+        let name = pod.metadata.name.clone();
+        let uid = pod.metadata.uid.clone();
         self.plan.actions.push(StatefulSetAction::Delete { name, uid });
     }
 
@@ -301,7 +304,8 @@ impl<'a> StatefulSetPlanner<'a> {
             return;
         }
         let rolling = strategy.rolling_update.as_ref();
-        let (ordinals, pods) = (self.ordinals(), self.by_ordinal());
+        let ordinals = self.ordinals();
+        let pods = self.by_ordinal();
         let first = ordinals.start + i64::from(rolling.map_or(0, |rolling| rolling.partition));
         let Some(bound) = rolling.and_then(|rolling| rolling.max_unavailable.as_ref()) else {
             return self.update_next(first..ordinals.end, &pods);

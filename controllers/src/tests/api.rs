@@ -131,10 +131,8 @@ impl FakeApi {
             );
             return (200, json!({ "resources": resources }).to_string());
         }
-        let (resource, name) = (
-            words[0],
-            words.get(1).copied().unwrap_or(str_at(&body, "metadata.name")),
-        );
+        let resource = words[0];
+        let name = words.get(1).copied().unwrap_or(str_at(&body, "metadata.name"));
         let mut query = parts.uri.query().unwrap_or_default().split('&');
         if let Some(from) = query.find_map(|part| part.strip_prefix("resourceVersion=")) {
             return (200, self.watch(resource, from.parse().unwrap()).await);
@@ -145,11 +143,10 @@ impl FakeApi {
                 json!({ "kind": "Status", "status": "Failure", "code": code, "reason": reason }).to_string(),
             )
         };
-        let (stored, version) = (self.get(resource, name), &body["metadata"]["resourceVersion"]);
-        let (has_no_quorum, position) = (
-            self.0.borrow().has_no_quorum,
-            self.0.borrow().changes.len().to_string(),
-        );
+        let stored = self.get(resource, name);
+        let version = &body["metadata"]["resourceVersion"];
+        let has_no_quorum = self.0.borrow().has_no_quorum;
+        let position = self.0.borrow().changes.len().to_string();
         let answer = match parts.method {
             Method::GET if name.is_empty() => {
                 json!({ "metadata": { "resourceVersion": position }, "items": self.all(resource) })

@@ -239,7 +239,8 @@ async fn a_waiting_pod_learns_who_has_the_disk_and_gets_it_when_that_pod_has_end
 
 #[tokio::test(start_paused = true)]
 async fn a_shared_disk_reaches_each_node_although_one_fails() {
-    let (api, faults) = (cluster(), Faults::default());
+    let api = cluster();
+    let faults = Faults::default();
     add_user(
         &api,
         "db",

@@ -53,7 +53,8 @@ async fn what_another_client_changes_or_deletes_is_restored() {
     add_pod(&api, 1, "n");
     let spy = start(&api);
     pass(5).await;
-    let (first, subsets) = (slice(&api), api.get("endpoints", "web")["subsets"].clone());
+    let first = slice(&api);
+    let subsets = api.get("endpoints", "web")["subsets"].clone();
     assert_eq!(
         (list_at(&first, "endpoints").len(), subsets.is_array()),
         (1, true)

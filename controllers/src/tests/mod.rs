@@ -25,13 +25,11 @@ use crate::{ControllerName, ControllerOptions};
 
 /// Runs controllers until the result is dropped.
 fn lead(api: &FakeApi, controllers: &[ControllerName]) -> DropGuard {
-    let (options, cancel) = (
-        ControllerOptions {
-            controllers: controllers.to_vec(),
-            ..ControllerOptions::new(String::new())
-        },
-        CancellationToken::new(),
-    );
+    let options = ControllerOptions {
+        controllers: controllers.to_vec(),
+        ..ControllerOptions::new(String::new())
+    };
+    let cancel = CancellationToken::new();
     tokio::spawn(crate::run(|_| api.client(), options, cancel.clone()));
     cancel.drop_guard()
 }

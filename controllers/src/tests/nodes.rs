@@ -51,7 +51,8 @@ pub(super) fn lead_with(
 ) -> DropGuard {
     let client = api.client();
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (client, answer) = (client.clone(), answer(request.uri().path()));
+        let client = client.clone();
+        let answer = answer(request.uri().path());
         async move {
             let Some((code, body)) = answer else {
                 return client.send(request).await;
@@ -62,7 +63,8 @@ pub(super) fn lead_with(
                 .unwrap())
         }
     });
-    let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
+    let client = kube::Client::new(service, "default");
+    let cancel = CancellationToken::new();
     let options = ControllerOptions {
         controllers: vec![controller],
         ..ControllerOptions::new(String::new())

@@ -11,7 +11,8 @@ const GROUP: &str = "/apis/example.com/v1";
 /// The discovery of a server with ConfigMaps, Secrets, nodes and widgets, which cannot delete collections.
 fn discovery(call: &Call) -> Option<(u16, Value)> {
     let resource = |kind: &str| {
-        let (name, verbs) = (kind.to_lowercase() + "s", ["delete", "list", "watch"]);
+        let name = kind.to_lowercase() + "s";
+        let verbs = ["delete", "list", "watch"];
         json!({ "name": name, "kind": kind, "namespaced": kind != "Node", "verbs": verbs })
     };
     let versions = json!([{ "groupVersion": "example.com/v1", "version": "v1" }]);
@@ -89,7 +90,8 @@ async fn only_a_change_of_its_owners_saves_an_object_after_the_check() {
     ["adopted", "busy"]
         .into_iter()
         .for_each(|name| put(&api, "configmaps", name, &[secret("gone")]));
-    let (spy, writer) = (collect(&api), api.clone());
+    let spy = collect(&api);
+    let writer = api.clone();
     spy.answer(move |call| {
         if call.method == "DELETE" && call.path.ends_with("/adopted") {
             put(&writer, "configmaps", "adopted", &[secret("living")]);
@@ -244,7 +246,8 @@ async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_is_deleted_with_its_set_is_not_replaced() {
-    let (api, labels) = (FakeApi::new(), json!({ "app": "web" }));
+    let api = FakeApi::new();
+    let labels = json!({ "app": "web" });
     let spec = json!({ "replicas": 1, "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels } } });
     api.merge(
         "replicasets",
@@ -274,7 +277,8 @@ async fn a_pod_that_is_deleted_with_its_set_is_not_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_is_deleted_with_its_surging_daemon_set_is_not_replaced() {
-    let (api, labels) = (FakeApi::new(), json!({ "app": "web" }));
+    let api = FakeApi::new();
+    let labels = json!({ "app": "web" });
     add_node(&api, "one");
     let spec = json!({
         "selector": { "matchLabels": labels },

@@ -46,7 +46,8 @@ fn lead_with_collector(api: &FakeApi) -> DropGuard {
             Ok(Response::new(Body::from(body.to_string().into_bytes())))
         }
     });
-    let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
+    let client = kube::Client::new(service, "default");
+    let cancel = CancellationToken::new();
     let controllers = vec![ControllerName::ResourceQuota, ControllerName::GarbageCollector];
     let options = ControllerOptions {
         controllers,
@@ -163,7 +164,8 @@ async fn a_new_quota_does_not_wait_behind_counted_ones() {
 
 #[tokio::test(start_paused = true)]
 async fn a_resource_that_is_defined_after_its_quota_is_counted_soon() {
-    let (api, is_defined) = (FakeApi::new(), Arc::new(AtomicBool::new(false)));
+    let api = FakeApi::new();
+    let is_defined = Arc::new(AtomicBool::new(false));
     limit(&api, &json!({ "count/pots.example.com": "1" }));
     let defined = is_defined.clone();
     let _leading = lead_with(&api, ControllerName::ResourceQuota, move |path| match path {

@@ -57,12 +57,15 @@ pub(super) fn refusal(code: u16, reason: &str) -> (u16, Value) {
 impl Spy {
     pub(super) fn lead(api: &FakeApi, options: ControllerOptions) -> Spy {
         let state = Arc::<SpyState>::default();
-        let (shared, server) = (Arc::clone(&state), api.client());
+        let shared = Arc::clone(&state);
+        let server = api.client();
         let service = tower::service_fn(move |request: Request<Body>| {
-            let (state, server) = (Arc::clone(&shared), server.clone());
+            let state = Arc::clone(&shared);
+            let server = server.clone();
             async move { state.pass_on(&server, request).await }
         });
-        let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
+        let client = kube::Client::new(service, "default");
+        let cancel = CancellationToken::new();
         let metrics = options.metrics.clone();
         tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
         Spy {

@@ -50,7 +50,9 @@ impl Faults {
     }
 
     pub(super) fn lead(&self, api: &FakeApi, controller: ControllerName) -> DropGuard {
-        let (client, faults, cancel) = (api.client(), self.clone(), CancellationToken::new());
+        let client = api.client();
+        let faults = self.clone();
+        let cancel = CancellationToken::new();
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let is_watch = request
                 .uri()
@@ -65,7 +67,8 @@ impl Faults {
                 },
                 request.uri().path()
             );
-            let (client, mut state) = (client.clone(), faults.0.lock().unwrap());
+            let client = client.clone();
+            let mut state = faults.0.lock().unwrap();
             let [is_refused, is_stalled] = [state.refused, state.stalled].map(|one| one == Some(&name));
             state.requests.push(name);
             async move {
@@ -83,10 +86,8 @@ impl Faults {
                     .unwrap())
             }
         });
-        let (client, options) = (
-            kube::Client::new(service, "default"),
-            ControllerOptions::new(String::new()),
-        );
+        let client = kube::Client::new(service, "default");
+        let options = ControllerOptions::new(String::new());
         tokio::spawn(crate::run(
             |_| client.clone(),
             ControllerOptions {
@@ -186,10 +187,8 @@ async fn a_volume_is_marked_as_used_although_it_arrives_after_its_pod() {
     );
     pass(2).await;
     let claim = api.merge(CLAIMS, "data", json!({ "spec": { "volumeName": "disk" } }));
-    let (metadata, uid) = (
-        json!({ "annotations": { PROVISIONED_BY: PROVISIONER } }),
-        &claim["metadata"]["uid"],
-    );
+    let metadata = json!({ "annotations": { PROVISIONED_BY: PROVISIONER } });
+    let uid = &claim["metadata"]["uid"];
     api.merge(
         VOLUMES,
         "disk",
@@ -337,7 +336,8 @@ async fn a_claim_stays_for_a_pod_that_only_the_server_has() {
 
 #[tokio::test(start_paused = true)]
 async fn deleted_claims_share_a_list_of_pods_and_need_none_while_they_are_used() {
-    let (api, faults) = (FakeApi::new(), Faults::default());
+    let api = FakeApi::new();
+    let faults = Faults::default();
     add_user(&api, "db", "used");
     let _leading = faults.lead(&api, ControllerName::StorageProtection);
     pass(2).await;
@@ -361,7 +361,8 @@ async fn deleted_claims_share_a_list_of_pods_and_need_none_while_they_are_used()
 
 #[tokio::test(start_paused = true)]
 async fn an_ephemeral_claim_exists_for_as_long_as_its_pod_is_not_deleted() {
-    let (api, faults) = (FakeApi::new(), Faults::default());
+    let api = FakeApi::new();
+    let faults = Faults::default();
     faults.refuse(Some("POST /api/v1/namespaces/a/persistentvolumeclaims"));
     let _leading = faults.lead(&api, ControllerName::EphemeralVolume);
     let volume = json!({ "name": "v", "ephemeral": { "volumeClaimTemplate": { "spec": {} } } });

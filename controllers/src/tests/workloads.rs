@@ -45,7 +45,8 @@ struct Server {
 
 impl Cluster {
     fn start(controller: ControllerName, refused: &[&'static str]) -> Cluster {
-        let (api, refused) = (FakeApi::new(), Arc::new(Mutex::new(refused.to_vec())));
+        let api = FakeApi::new();
+        let refused = Arc::new(Mutex::new(refused.to_vec()));
         let requests = Arc::new(Mutex::new(Vec::new()));
         let server = Server {
             api: api.clone(),
@@ -119,7 +120,8 @@ impl Server {
     async fn answer(self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let (mut parts, body) = request.into_parts();
         let mut object: Value = serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default();
-        let (method, path) = (parts.method.to_string(), parts.uri.path().to_owned());
+        let method = parts.method.to_string();
+        let path = parts.uri.path().to_owned();
         self.translate(&method, &path, &mut object);
         let last = path.rsplit('/').next().unwrap();
         let name = object["metadata"]["name"].as_str().unwrap_or(last);

@@ -104,7 +104,8 @@ impl LegacyTokenCleaner {
                 if let Some(preconditions) = &mut options.preconditions {
                     preconditions.resource_version = Some(metadata.resource_version.clone());
                 }
-                let (namespace, name) = (&metadata.namespace, &metadata.name);
+                let namespace = &metadata.namespace;
+                let name = &metadata.name;
                 ignore_outdated(
                     self.client
                         .delete(&resources::SECRETS, namespace, name, &options)

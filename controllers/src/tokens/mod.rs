@@ -64,9 +64,11 @@ struct TokenController {
 }
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGenerator>, root_ca: String) {
-    let (queue, caches) = (WorkQueue::new(), TokenCaches::default());
+    let queue = WorkQueue::new();
+    let caches = TokenCaches::default();
     let deleted = Arc::<DeletedSecrets>::default();
-    let (changed, gone) = (queue.clone(), Arc::clone(&deleted));
+    let changed = queue.clone();
+    let gone = Arc::clone(&deleted);
     caches.secrets.on_change(move |change| {
         let key = change.latest().metadata().key();
         match change.new {
@@ -75,7 +77,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGe
         };
         changed.add(key);
     });
-    let (touched, secrets) = (queue.clone(), caches.secrets.clone());
+    let touched = queue.clone();
+    let secrets = caches.secrets.clone();
     caches.accounts.on_change(move |change| {
         let metadata = change.latest().metadata();
         let of_account = secrets.in_namespace(&metadata.namespace).into_iter();

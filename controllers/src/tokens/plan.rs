@@ -297,7 +297,8 @@ mod tests {
                 "{labels} {created}"
             );
         };
-        let (old, new) = ("2024-01-01T00:00:00Z", "2025-07-01T00:00:00Z");
+        let old = "2024-01-01T00:00:00Z";
+        let new = "2025-07-01T00:00:00Z";
         let marked = TokenCleanupAction::Mark("2026-06-15".to_owned());
         check(json!({}), old, true, false, marked.clone());
         check(json!({}), new, true, false, TokenCleanupAction::Keep);

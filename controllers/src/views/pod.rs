@@ -148,7 +148,8 @@ impl Pod {
     /// The claims that the pod's volumes refer to, and whether the volume is ephemeral. Such a claim has a derived
     /// name.
     pub(crate) fn volume_claims(&self) -> impl Iterator<Item = (ObjectKey, bool)> {
-        let (namespace, pod) = (&self.metadata.namespace, &self.metadata.name);
+        let namespace = &self.metadata.namespace;
+        let pod = &self.metadata.name;
         self.spec.volumes.iter().filter_map(move |volume| {
             let (name, is_ephemeral) = match (&volume.persistent_volume_claim, &volume.ephemeral) {
                 (Some(source), _) => (source.claim_name.clone(), false),

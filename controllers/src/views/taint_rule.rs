@@ -69,10 +69,8 @@ fn a_rule_selects_the_devices_that_have_all_its_names() {
         (json!({ "driver": "d", "pool": "p", "device": "a" }), true),
         (json!({ "driver": "d", "device": "b" }), false),
     ] {
-        let (rule, rules) = (
-            json!({ "metadata": { "name": "r" }, "spec": { "deviceSelector": selector } }),
-            Cache::new(),
-        );
+        let rule = json!({ "metadata": { "name": "r" }, "spec": { "deviceSelector": selector } });
+        let rules = Cache::new();
         rules.insert(controller_runtime::client::decode::<DeviceTaintRule>(&rule.to_string()).unwrap());
         let device = ["d", "p", "a"];
         assert_eq!(

@@ -31,7 +31,8 @@ impl VolumeBinder {
         let Some(class) = class else {
             return Ok(Action::AwaitChange);
         };
-        let (own, source) = (provisioning::volume_name(&claim.tree), self.source(claim));
+        let own = provisioning::volume_name(&claim.tree);
+        let source = self.source(claim);
         let facts = ProvisionView {
             class: &class.tree,
             node: node.as_ref(),
@@ -109,7 +110,8 @@ impl VolumeBinder {
         if !expansion::is_due(tree, volume) {
             return Ok(Action::AwaitChange);
         }
-        let (host, name) = (directories::hostname(volume), str_at(volume, "metadata.name"));
+        let host = directories::hostname(volume);
+        let name = str_at(volume, "metadata.name");
         let node = self.node(&format!("{HOSTNAME}={host}"), "labelSelector").await?;
         let regarding = ObjectReference::new(&resources::CLAIMS, claim.metadata());
         match expansion::step(

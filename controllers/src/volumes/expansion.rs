@@ -48,7 +48,8 @@ pub(super) fn step(
     taken: u64,
     now: Timestamp,
 ) -> ExpansionAction {
-    let (requested, capacity) = (bytes(claim, REQUESTED), datasets::bytes(volume));
+    let requested = bytes(claim, REQUESTED);
+    let capacity = datasets::bytes(volume);
     if let Some(message) = (requested > capacity)
         .then(|| shortage(claim, volume, node, taken))
         .flatten()
@@ -75,7 +76,8 @@ pub(super) fn step(
 }
 
 fn shortage(claim: &Value, volume: &Value, node: Option<&Value>, taken: u64) -> Option<String> {
-    let (host, size) = (hostname(volume), str_at(claim, REQUESTED));
+    let host = hostname(volume);
+    let size = str_at(claim, REQUESTED);
     let why = match node.map(VolumeSpace::of) {
         None => format!("the node {host} is not in the cluster"),
         Some(None) => format!("the node {host} does not report its space for volumes; upgrade its agent"),
@@ -126,7 +128,8 @@ mod tests {
     /// room for 10, of which other volumes take 4.
     fn outcome(text: &str) -> String {
         let words: Vec<&str> = text.split(' ').collect();
-        let (mut claim, mut volume) = (json!({}), json!({}));
+        let mut claim = json!({});
+        let mut volume = json!({});
         [REQUESTED, ALLOCATED, PHASE]
             .iter()
             .zip(&words)

@@ -62,7 +62,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
     let queue = WorkQueue::new();
     let classes = Cache::<ClaimOrVolume>::new();
     listen(storage, &classes, &queue);
-    let (due, claims) = (queue.clone(), storage.claims.clone());
+    let due = queue.clone();
+    let claims = storage.claims.clone();
     pods.on_change(move |change| {
         let Some(pod) = change
             .new
@@ -110,9 +111,11 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
 }
 
 fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQueue) {
-    let (changed, volumes) = (queue.clone(), storage.volumes.clone());
+    let changed = queue.clone();
+    let volumes = storage.volumes.clone();
     storage.claims.on_change(move |change| {
-        let (claim, key) = (change.latest(), change.latest().metadata().key());
+        let claim = change.latest();
+        let key = change.latest().metadata().key();
         changed.add(key.clone());
         let volume = str_at(&claim.tree, "spec.volumeName");
         if !volume.is_empty() {
@@ -124,7 +127,8 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
             .iter()
             .for_each(|volume| changed.add(volume.metadata.key()));
     });
-    let (changed, claims) = (queue.clone(), storage.claims.clone());
+    let changed = queue.clone();
+    let claims = storage.claims.clone();
     storage.volumes.on_change(move |change| {
         let volume = change.latest();
         let [old, new] = [change.old, change.new].map(|volume| {
@@ -145,7 +149,8 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
             None => {}
         }
     });
-    let (changed, claims) = (queue.clone(), storage.claims.clone());
+    let changed = queue.clone();
+    let claims = storage.claims.clone();
     classes.on_change(move |_| queue_waiting(&claims, &changed, None));
 }
 

@@ -66,7 +66,8 @@ pub(super) fn step(claim: &Value, facts: &ProvisionView<'_>) -> ProvisionAction 
         .map(|space| space.free(facts.taken))
         .filter(|free| *free < datasets::bytes(&volume))
     {
-        let (node, free) = (str_at(node, "metadata.name"), datasets::quantity(free));
+        let node = str_at(node, "metadata.name");
+        let free = datasets::quantity(free);
         let text = format!("the node {node} has only {free} for volumes; the scheduler chooses again");
         return ProvisionAction::Reschedule(Some(warning("ProvisioningFailed", text)));
     }
@@ -115,10 +116,8 @@ mod tests {
     #[test]
     fn a_copy_needs_the_setting_and_a_node_with_room() {
         let space = format!(r#"{{"bytes": {}, "hasImages": true}}"#, 3_u64 << 30);
-        let (old, new) = (
-            json!({}),
-            json!({"metadata": {"name": "n", "annotations": {datasets::SPACE: space}}}),
-        );
+        let old = json!({});
+        let new = json!({"metadata": {"name": "n", "annotations": {datasets::SPACE: space}}});
         for (node, is_sized, taken, expected) in [
             (Some(&new), true, 1 << 30, "create pvc-u_first"),
             (
@@ -150,10 +149,13 @@ mod tests {
 
     #[test]
     fn a_claim_that_asks_for_data_gets_no_empty_volume() {
-        let (mut clone, mut restored, class) = (claim(), claim(), storage_class());
+        let mut clone = claim();
+        let mut restored = claim();
+        let class = storage_class();
         clone["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "old"});
         restored["metadata"]["annotations"] = json!({FILLED_BY: "a1"});
-        let (own, foreign) = (provisioning::volume(&claim(), &class, "n", None), json!({}));
+        let own = provisioning::volume(&claim(), &class, "n", None);
+        let foreign = json!({});
         for (claim, source, expected) in [
             (&clone, Some(&own), "wait: waiting for a copy of the claim old"),
             (

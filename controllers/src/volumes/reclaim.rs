@@ -43,7 +43,8 @@ pub(super) fn step(
     node: Option<&Value>,
     now: Timestamp,
 ) -> ReclaimAction {
-    let (name, mut next) = (str_at(volume, "metadata.name"), volume.clone());
+    let name = str_at(volume, "metadata.name");
+    let mut next = volume.clone();
     directories::unmark(&mut next);
     if !is_unused(volume, claim) {
         let node = node.and_then(|node| listed(node, name, false));
@@ -201,7 +202,8 @@ mod tests {
             ("spec.claimRef.uid", Value::Null, None),
             ("spec.claimRef.uid", json!("b"), claim("b")),
         ] {
-            let [mut fresh, mut told] = [released(), told()];
+            let mut fresh = released();
+            let mut told = told();
             [&mut fresh, &mut told]
                 .into_iter()
                 .for_each(|volume| set(volume, path, value.clone()));

@@ -77,7 +77,8 @@ mod tests {
             drop(block);
             DUE.set(Some(seconds()));
             (0..=ALLOCATIONS).for_each(|number| drop(black_box(Box::new(number))));
-            let (page, mut resident) = (middle.map_addr(|address| address & !(PAGE_BYTES - 1)), 0_u8);
+            let page = middle.map_addr(|address| address & !(PAGE_BYTES - 1));
+            let mut resident = 0_u8;
             // SAFETY: the call only writes one byte for the page.
             assert_eq!(
                 unsafe { libc::mincore(page.cast_mut().cast(), PAGE_BYTES, &raw mut resident) },

@@ -55,10 +55,8 @@ fn is_table(size: usize, align: usize) -> bool {
 
 /// Returns a zeroed table, or null.
 fn map(size: usize) -> *mut u8 {
-    let (access, flags) = (
-        libc::PROT_READ | libc::PROT_WRITE,
-        libc::MAP_PRIVATE | libc::MAP_ANONYMOUS,
-    );
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
     // SAFETY: a new mapping at an address that the kernel chooses replaces no memory, and the advice changes no content.
     unsafe {
         let block = libc::mmap(std::ptr::null_mut(), size, access, flags, -1, 0);

@@ -191,10 +191,8 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Str
 
 /// Returns whether a node still has the data of a deleted volume.
 pub fn data(node: &Value, volume: &Value) -> DeletedDataState {
-    let (listed, name) = (
-        annotation(node, KEPT).unwrap_or(""),
-        str_at(volume, "metadata.name"),
-    );
+    let listed = annotation(node, KEPT).unwrap_or("");
+    let name = str_at(volume, "metadata.name");
     let pairs = listed
         .split(',')
         .filter_map(|item| item.split_once('/').or(Some(item).zip(item.strip_prefix("pvc-"))));

@@ -248,7 +248,8 @@ pub fn complete(name: &str) -> String {
 
 /// The complete names of the images in a pod, or in the template of pods that any other object has.
 pub fn named_in(object: &Value) -> BTreeSet<String> {
-    let (mut names, mut open) = (BTreeSet::new(), vec![&object["spec"]]);
+    let mut names = BTreeSet::new();
+    let mut open = vec![&object["spec"]];
     while let Some(value) = open.pop() {
         names.extend(
             value["image"]

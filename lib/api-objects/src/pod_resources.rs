@@ -50,7 +50,8 @@ pub fn aggregate<A: ResourceAmount>(
     for amounts in containers {
         add(&mut total, &amounts);
     }
-    let (mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new());
+    let mut sidecars = ResourceList::new();
+    let mut peak = ResourceList::new();
     for InitContainerResources {
         mut amounts,
         is_sidecar,

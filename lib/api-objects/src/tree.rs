@@ -123,7 +123,8 @@ pub fn carry_over(new: &mut Value, old: &Value, path: &str) {
 /// differs from an absent one: decoding has already removed empty maps, and `affinity: {}` is not the same as
 /// no affinity.
 pub fn same_at(left: &Value, right: &Value, path: &str) -> bool {
-    let (left, right) = (at(left, path), at(right, path));
+    let left = at(left, path);
+    let right = at(right, path);
     // In most cases the values are identical, which this comparison finds without looking up keys.
     left == right || same(left, right)
 }
@@ -136,7 +137,8 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
         (Some(Value::Object(left)), Some(Value::Object(right))) => {
             // Each key once: comparing the common keys twice would double the work at every level.
             let same_in_right = |(key, left): (&JsonKey, &Value)| {
-                let (left, right) = (Some(left), right.get_key(key));
+                let left = Some(left);
+                let right = right.get_key(key);
                 same(left, right) || (holds_quantities(key) && same_quantities(left, right))
             };
             left.is_copy_of(right)
@@ -172,12 +174,16 @@ fn holds_quantities(name: &str) -> bool {
 }
 
 fn same_quantities(left: Option<&Value>, right: Option<&Value>) -> bool {
-    let (Some(Value::Object(left)), Some(Value::Object(right))) = (left, right) else {
+    let Some(Value::Object(left)) = left else {
+        return false;
+    };
+    let Some(Value::Object(right)) = right else {
         return false;
     };
     let quantity = |value: Option<&Value>| values::quantity::Quantity::from_tree(value?).ok();
     left.keys().chain(right.keys()).all(|key| {
-        let (left, right) = (left.get(key), right.get(key));
+        let left = left.get(key);
+        let right = right.get(key);
         same(left, right) || quantity(left).is_some_and(|left| Some(left) == quantity(right))
     })
 }
@@ -272,7 +278,8 @@ mod tests {
 
     #[test]
     fn an_empty_list_equals_an_absent_one() {
-        let (left, right) = (json!({"a": [], "b": null}), json!({}));
+        let left = json!({"a": [], "b": null});
+        let right = json!({});
         assert!(same(Some(&left), Some(&right)));
         assert!(!same(Some(&json!({"b": {}})), Some(&right)));
         assert!(!same(Some(&json!({"a": 0})), Some(&right)));

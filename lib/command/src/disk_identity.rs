@@ -70,7 +70,8 @@ impl GuardedDirectory {
         let found = self
             .reach(&self.directory.join(&mark))
             .and_then(|path| path.metadata());
-        let (directory, is_mounted) = (self.directory.display(), self.is_mount(&mount));
+        let directory = self.directory.display();
+        let is_mounted = self.is_mount(&mount);
         if (found.is_ok() && is_mounted) || self.has(CONSENT) {
             return Ok(());
         }
@@ -103,7 +104,8 @@ impl GuardedDirectory {
     pub fn adopt(&self) -> io::Result<()> {
         static ADOPTING: Mutex<()> = Mutex::new(());
         let _held = ADOPTING.lock().unwrap_or_else(PoisonError::into_inner);
-        let (before, has_consent) = (self.read(), self.has(CONSENT));
+        let before = self.read();
+        let has_consent = self.has(CONSENT);
         // The mark stays the same, so that a user can alternate between two disks after one consent for each.
         let unique = || {
             format!(
@@ -253,7 +255,8 @@ mod tests {
     #[test]
     fn another_directory_is_refused_until_the_user_consents() {
         let top = tempfile::tempdir().unwrap();
-        let (data, away) = (guarded(top.path(), "data"), top.path().join("away"));
+        let data = guarded(top.path(), "data");
+        let away = top.path().join("away");
         data.check().unwrap();
         data.adopt().unwrap();
         fs::rename(&data.directory, &away).unwrap();
@@ -277,10 +280,8 @@ mod tests {
 
     #[test]
     fn a_deletion_is_told_from_another_disk_also_if_the_record_is_on_another_file_system() {
-        let (top, records) = (
-            tempfile::tempdir().unwrap(),
-            tempfile::tempdir_in("/dev/shm").unwrap(),
-        );
+        let top = tempfile::tempdir().unwrap();
+        let records = tempfile::tempdir_in("/dev/shm").unwrap();
         let data = GuardedDirectory {
             record: records.path().join("record"),
             ..guarded(top.path(), "disk/data")

@@ -32,7 +32,8 @@ struct UserMachine {
 /// # Errors
 /// It or the directory of the cluster cannot be opened.
 pub fn remember(cluster: &Path, shared: Vec<PathBuf>) -> io::Result<()> {
-    let (root, owner) = (File::open("/")?, std::fs::metadata(cluster)?);
+    let root = File::open("/")?;
+    let owner = std::fs::metadata(cluster)?;
     MACHINE.get_or_init(|| UserMachine {
         root,
         cluster: cluster.to_owned(),
@@ -90,7 +91,9 @@ pub fn memory(data: &Path) -> &Path {
 
 /// Follows the links of a path inside `root`. The kernel would follow an absolute one from the root of this process.
 fn below(root: &Path, path: &Path) -> io::Result<PathBuf> {
-    let (mut done, mut rest, mut links) = (PathBuf::new(), path.to_owned(), 0);
+    let mut done = PathBuf::new();
+    let mut rest = path.to_owned();
+    let mut links = 0;
     loop {
         let mut parts = rest.components();
         let Some(part) = parts.next() else {
@@ -102,7 +105,10 @@ fn below(root: &Path, path: &Path) -> io::Result<PathBuf> {
             Component::ParentDir => drop(done.pop()),
             Component::Normal(name) => match std::fs::read_link(root.join(&done).join(name)) {
                 Ok(_) if links == LINKS_MAX => return Err(nix::errno::Errno::ELOOP.into()),
-                Ok(target) => (next, links) = (target.join(next), links + 1),
+                Ok(target) => {
+                    next = target.join(next);
+                    links += 1;
+                }
                 Err(_) => done.push(name),
             },
             Component::CurDir | Component::Prefix(_) => {}

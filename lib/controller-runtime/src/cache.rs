@@ -264,7 +264,8 @@ impl UntypedCache {
         decode: DecodeFn,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        let (mut updates, following) = (follow(client, source, decode), ListenersGuard(Arc::clone(&self)));
+        let mut updates = follow(client, source, decode);
+        let following = ListenersGuard(Arc::clone(&self));
         Box::pin(async move {
             let _following = following;
             let apply = async {
@@ -388,7 +389,8 @@ impl UntypedCache {
     }
 
     fn select(&self, selection: CacheQuery<'_>, take: &mut dyn FnMut(Arc<dyn ReflectedObject>)) {
-        let (objects, mut visited) = (&self.read().objects, 0);
+        let objects = &self.read().objects;
+        let mut visited = 0;
         if objects.all().is_empty() {
             return;
         }

@@ -80,7 +80,9 @@ fn run_controller(
         }
         let mut tasks = JoinSet::new();
         for _ in 0..workers {
-            let (controller, queue, cancel) = (Arc::clone(&controller), queue.clone(), cancel.clone());
+            let controller = Arc::clone(&controller);
+            let queue = queue.clone();
+            let cancel = cancel.clone();
             tasks.spawn(async move {
                 tokio::select! {
                     biased;

@@ -160,7 +160,8 @@ impl EventRecorder {
         (reason, action): (&str, &str),
         message: String,
     ) -> BoxFuture<'_, ()> {
-        let (reason, action) = (reason.to_owned(), action.to_owned());
+        let reason = reason.to_owned();
+        let action = action.to_owned();
         let note = PendingEvent {
             regarding,
             severity: EventType::Normal,
@@ -213,9 +214,12 @@ impl EventRecorder {
     pub fn common_warning(&self, regarding: ObjectReference, reason: &str, message: String) {
         let hash =
             BuildHasherDefault::<DefaultHasher>::default().hash_one((&regarding.uid, reason, &message));
-        let (name, severity) = (format!("{}.{hash:x}", regarding.name), EventType::Warning);
+        let name = format!("{}.{hash:x}", regarding.name);
+        let severity = EventType::Warning;
         let identity = (regarding.clone(), severity, reason.to_owned(), message.clone());
-        let (reason, action, at) = (reason.to_owned(), String::new(), crate::clock::now());
+        let reason = reason.to_owned();
+        let action = String::new();
+        let at = crate::clock::now();
         let note = PendingEvent {
             regarding,
             severity,
@@ -451,7 +455,8 @@ impl EventSource {
     }
 
     fn tree(&self, note: &PendingEvent, name: &str, count: i64) -> Value {
-        let (namespace, message) = (event_namespace(note), &note.message);
+        let namespace = event_namespace(note);
+        let message = &note.message;
         let severity = match note.severity {
             EventType::Normal => "Normal",
             EventType::Warning => "Warning",

@@ -35,7 +35,8 @@ pub struct FairReceiver<T> {
 
 /// A channel for `max` items that may be lost. If it is full, the namespace with the most items loses its newest one.
 pub fn channel<T>(max: usize) -> (FairSender<T>, FairReceiver<T>) {
-    let (items, (sender, receiver)) = (Arc::default(), mpsc::channel(1));
+    let items = Arc::default();
+    let (sender, receiver) = mpsc::channel(1);
     (
         FairSender {
             items: Arc::clone(&items),

@@ -71,7 +71,9 @@ impl ListSplitter {
     /// Follows the nesting up to the end of an item, and returns the number of bytes read. Quotes and brackets cause no branch,
     /// because the processor cannot predict them.
     fn scan(&mut self, bytes: &[u8]) -> usize {
-        let (mut at, mut depth, mut is_quoted) = (usize::from(self.is_escaped), self.depth, self.is_quoted);
+        let mut at = usize::from(self.is_escaped);
+        let mut depth = self.depth;
+        let mut is_quoted = self.is_quoted;
         while let Some(&byte) = bytes.get(at) {
             at += 1;
             if byte == b'\\' {
@@ -84,7 +86,9 @@ impl ListSplitter {
                 break;
             }
         }
-        (self.depth, self.is_quoted, self.is_escaped) = (depth, is_quoted, at > bytes.len());
+        self.depth = depth;
+        self.is_quoted = is_quoted;
+        self.is_escaped = at > bytes.len();
         at.min(bytes.len())
     }
 
@@ -100,7 +104,8 @@ impl ListSplitter {
 #[test]
 fn a_list_is_split_in_chunks_of_any_size_and_never_when_it_is_cut_off() {
     let read = |text: &[u8], size: usize| {
-        let (mut list, mut items) = (ListSplitter::default(), Vec::new());
+        let mut list = ListSplitter::default();
+        let mut items = Vec::new();
         for mut chunk in text.chunks(size) {
             while !chunk.is_empty() {
                 let (length, item) = list.read(chunk)?;
@@ -110,7 +115,8 @@ fn a_list_is_split_in_chunks_of_any_size_and_never_when_it_is_cut_off() {
         }
         list.finish().map(|metadata| (metadata.resource_version, items))
     };
-    let (one, two) = (r#"{"a":"é\"}]\\","items":[{}, 1]}"#, "{}");
+    let one = r#"{"a":"é\"}]\\","items":[{}, 1]}"#;
+    let two = "{}";
     let text = format!(
         r#"{{"x":[{{"items":[{{}}]}}], "items" : [ {one} , {two}],"metadata":{{"resourceVersion":"7"}}}}"#
     );

@@ -185,7 +185,8 @@ pub(crate) struct RawWatchEvent<'a> {
 /// # Errors
 /// `line` is not an event.
 pub(crate) fn event(line: &str) -> Result<RawWatchEvent<'_>, Error> {
-    let (mut kind, mut object) = (None, None);
+    let mut kind = None;
+    let mut object = None;
     let mut reader = SkippingReader::new(line);
     reader.open(b'{', &"an event")?;
     while let Some(name) = reader.name()? {

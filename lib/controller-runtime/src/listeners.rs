@@ -79,10 +79,8 @@ impl CacheListeners {
 
     /// Repeats the calls that are due.
     pub(crate) fn repeat(&self) {
-        let (all, now) = (
-            self.all.read().unwrap_or_else(PoisonError::into_inner),
-            Instant::now(),
-        );
+        let all = self.all.read().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         let due: Vec<_> = self
             .missed()
             .extract_if(.., |_, missed| missed.due <= now)

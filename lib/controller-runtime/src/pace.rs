@@ -40,7 +40,8 @@ impl WritePacer {
 
     /// Records the write of a summary of this many pods.
     pub fn wrote(&self, key: &ObjectKey, pods: usize) {
-        let (now, mut all) = (Instant::now(), self.lock());
+        let now = Instant::now();
+        let mut all = self.lock();
         let pause = (PAUSE_A_POD * u32::try_from(pods).unwrap_or(u32::MAX)).min(PAUSE_MAX);
         let writes = all.entry(key.clone()).or_insert(PacedWrites {
             paced_until: now,
@@ -48,7 +49,8 @@ impl WritePacer {
             is_urgent: false,
         });
         let ahead = (writes.paced_until.saturating_duration_since(now) + pause).min(pause * BURST);
-        (writes.paced_until, writes.next) = (now + ahead, now + ahead.saturating_sub(pause * (BURST - 1)));
+        writes.paced_until = now + ahead;
+        writes.next = now + ahead.saturating_sub(pause * (BURST - 1));
     }
 
     /// Lets the next write pass, also if another one is under way.
@@ -71,7 +73,8 @@ impl WritePacer {
 #[cfg(test)]
 #[tokio::test(start_paused = true)]
 async fn only_a_burst_waits() {
-    let (pace, key) = (WritePacer::default(), ObjectKey::new("a", "b"));
+    let pace = WritePacer::default();
+    let key = ObjectKey::new("a", "b");
     let write = async |pods| {
         let pause = pace.pause(&key).unwrap_or_default();
         tokio::time::advance(pause).await;

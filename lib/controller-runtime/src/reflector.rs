@@ -222,7 +222,8 @@ impl Reflector {
     async fn next(&mut self) -> ReflectorEvent {
         loop {
             let Some(step) = panics::contained("reflector", "", self.step()).await else {
-                (self.from, self.watch) = (None, None);
+                self.from = None;
+                self.watch = None;
                 self.back_off().await;
                 continue;
             };
@@ -258,7 +259,8 @@ impl Reflector {
             Ok(Some(line)) => {
                 let update = self.decoder.event(text(line)?, from)?;
                 if update.is_none() {
-                    (self.from, self.watch) = (None, None);
+                    self.from = None;
+                    self.watch = None;
                 }
                 Ok(update)
             }
@@ -350,7 +352,8 @@ impl Decoder {
 
     /// Like [`Decoder::list`], for the [lean form](api_objects::lean).
     async fn list_of_lines(&mut self, body: Body, listed: &mut ListedObjects) -> Result<String, kube::Error> {
-        let (mut lines, mut envelope) = (LineSplitter::new(body), String::new());
+        let mut lines = LineSplitter::new(body);
+        let mut envelope = String::new();
         while let Some(line) = lines.next().await? {
             match text(line)? {
                 item if item.starts_with('{') && !envelope.is_empty() => self.item(item, listed).await?,
@@ -450,10 +453,8 @@ impl Decoder {
     /// The text does not start with a complete object, for example because the connection broke.
     fn report(&mut self, text: &str, error: &serde_json::Error) -> Result<MinimalMetadata, kube::Error> {
         let (MinimalObject { metadata }, _) = json::object(text).map_err(kube::Error::SerdeError)?;
-        let (resource, object) = (
-            &self.source.resource.plural,
-            ObjectKey::new(&metadata.namespace, &metadata.name),
-        );
+        let resource = &self.source.resource.plural;
+        let object = ObjectKey::new(&metadata.namespace, &metadata.name);
         if self
             .reported
             .insert(object.clone(), metadata.uid.clone())

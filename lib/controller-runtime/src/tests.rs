@@ -105,7 +105,8 @@ fn event(word: &str) -> json_tree::Value {
 /// each request and cancels at the first one after the end of the script.
 fn scripted(script: &[&'static str], stop: CancellationToken) -> (Client, Arc<Mutex<Vec<String>>>) {
     let requests = Arc::new(Mutex::new(Vec::new()));
-    let (log, answers) = (Arc::clone(&requests), script.to_vec());
+    let log = Arc::clone(&requests);
+    let answers = script.to_vec();
     let service = tower::service_fn(move |request: Request<Body>| {
         let mut log = log.lock().expect("no panic");
         let query = request.uri().query().unwrap_or_default();
@@ -244,15 +245,14 @@ async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
         &["list 10 x@5 y@6", "watch +x@11 +y@12"],
         CancellationToken::new(),
     );
-    let (cache, calls, began) = (
-        Cache::<Thing>::new(),
-        Arc::new(Mutex::new(Vec::new())),
-        tokio::time::Instant::now(),
-    );
+    let cache = Cache::<Thing>::new();
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let began = tokio::time::Instant::now();
     for listener in ["faulty", "sound"] {
         let calls = Arc::clone(&calls);
         cache.on_change(move |change| {
-            let (name, second) = (&change.latest().metadata.name, began.elapsed().as_secs());
+            let name = &change.latest().metadata.name;
+            let second = began.elapsed().as_secs();
             assert!(
                 listener == "sound" || name == "y" || second > 2,
                 "an injected fault"
@@ -292,10 +292,8 @@ async fn a_key_that_panics_is_retried_and_stops_no_other() {
             Ok(Action::AwaitChange)
         }
     }
-    let (faulty, queue) = (
-        Arc::new(Faulty(tokio::time::Instant::now(), Mutex::default())),
-        WorkQueue::new(),
-    );
+    let faulty = Arc::new(Faulty(tokio::time::Instant::now(), Mutex::default()));
+    let queue = WorkQueue::new();
     queue.add(ObjectKey::new("", "bad"));
     queue.add(ObjectKey::new("", "good"));
     let working = crate::controller::run(
@@ -336,10 +334,8 @@ async fn a_pause_of_zero_lets_the_time_pass() {
             })
         }
     }
-    let (deadline, queue) = (
-        Arc::new(Deadline(tokio::time::Instant::now(), Mutex::default())),
-        WorkQueue::new(),
-    );
+    let deadline = Arc::new(Deadline(tokio::time::Instant::now(), Mutex::default()));
+    let queue = WorkQueue::new();
     queue.add(ObjectKey::new("", "a"));
     let working = crate::controller::run(
         Arc::clone(&deadline),
@@ -407,7 +403,8 @@ fn selectors_are_part_of_the_path() {
 
 #[test]
 fn expectations_hold_until_the_cache_contains_the_writes() {
-    let (cache, expectations) = (Cache::<Thing>::new(), Expectations::default());
+    let cache = Cache::<Thing>::new();
+    let expectations = Expectations::default();
     let key = ObjectKey::new("a", "owner");
     let at = |second| Timestamp::from_second(second).expect("in range");
     cache
@@ -427,7 +424,8 @@ fn expectations_hold_until_the_cache_contains_the_writes() {
 
 #[test]
 fn an_owner_waits_while_one_of_its_objects_is_unreadable() {
-    let (cache, expectations) = (Cache::<Thing>::new(), Expectations::default());
+    let cache = Cache::<Thing>::new();
+    let expectations = Expectations::default();
     let acts = |name: &str| expectations.satisfied(&ObjectKey::new("a", name), &cache, Timestamp::UNIX_EPOCH);
     cache.store().apply(ReflectorEvent::Unreadable(
         ObjectKey::new("a", "web-0"),

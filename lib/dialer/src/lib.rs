@@ -51,7 +51,9 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
         addresses[1..=other].rotate_right(1);
     }
     addresses.truncate(ADDRESSES_MAX);
-    let (mut waiting, mut running, mut failure) = (addresses.into_iter(), FuturesUnordered::new(), None);
+    let mut waiting = addresses.into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut failure = None;
     loop {
         if let Some(address) = waiting.next() {
             running.push(attempt(address));
@@ -151,7 +153,8 @@ mod tests {
                 .map(|(word, at)| SocketAddr::new(ip(word), at))
                 .collect();
             let attempt = |address: SocketAddr| {
-                let (at, word) = (address.port(), words[usize::from(address.port())]);
+                let at = address.port();
+                let word = words[usize::from(address.port())];
                 async move {
                     match &word[1..] {
                         "s" => std::future::pending().await,

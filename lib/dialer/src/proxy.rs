@@ -124,7 +124,8 @@ impl Proxies {
             &self.https
         }
         .as_deref()?;
-        let (host, port) = (target.host_str()?, target.port_or_known_default()?);
+        let host = target.host_str()?;
+        let port = target.port_or_known_default()?;
         (!is_direct(host, port) && !is_listed(&self.exceptions, &canonical(host), port)).then_some(proxy)
     }
 }

@@ -61,7 +61,8 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
     mut visit: impl FnMut(usize, u8) -> ControlFlow<T>,
 ) -> ControlFlow<T> {
     // What a block inherits: all bits if it starts in a string, and the first bit if its first byte is escaped.
-    let (mut in_string, mut escaped) = (0_u64, 0_u64);
+    let mut in_string = 0_u64;
+    let mut escaped = 0_u64;
     let (blocks, tail) = text.as_chunks::<BLOCK>();
     let mut padded = [b' '; BLOCK];
     for index in 0..text.len().div_ceil(BLOCK) {
@@ -73,7 +74,8 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
             }
         };
         let is = |bytes: u8x16, byte: u8| bytes.cmp_eq(u8x16::new([byte; 16]));
-        let (mut backslashes, mut last_escapes) = (bits(block, |bytes| is(bytes, b'\\')) & !escaped, 0);
+        let mut backslashes = bits(block, |bytes| is(bytes, b'\\')) & !escaped;
+        let mut last_escapes = 0;
         while backslashes != 0 {
             let first = backslashes & backslashes.wrapping_neg();
             escaped |= first << 1;
@@ -86,7 +88,8 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
             .iter()
             .fold(quotes, |odd, shift| odd ^ odd << shift)
             ^ in_string;
-        (in_string, escaped) = ((strings >> 63).wrapping_neg(), last_escapes);
+        in_string = (strings >> 63).wrapping_neg();
+        escaped = last_escapes;
         let mut marks = !strings
             & bits(block, |bytes| {
                 let curly = bytes | u8x16::new([0x20; 16]);

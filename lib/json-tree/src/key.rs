@@ -121,10 +121,8 @@ impl JsonKey {
         let KeyRepr::Interned { name, .. } = self.0 else {
             return None;
         };
-        let (block, length) = (
-            text.get(at..)?.first_chunk::<PRINTED_BYTES>()?,
-            name.text.len() + 3,
-        );
+        let block = text.get(at..)?.first_chunk::<PRINTED_BYTES>()?;
+        let length = name.text.len() + 3;
         let half = |half: usize| {
             let [own, other] = [&name.printed, block].map(|bytes| u8x16::new(bytes.as_chunks().0[half]));
             own.cmp_eq(other).move_mask()
@@ -212,7 +210,8 @@ fn interned(text: &str) -> Option<JsonKey> {
     if bytes.len() > NAME_BYTES_MAX {
         return None;
     }
-    let (first, head) = (first_place(bytes), KeyPrefix::of(bytes));
+    let first = first_place(bytes);
+    let head = KeyPrefix::of(bytes);
     for place in first..first + PROBES {
         let Some(name) = NAMES[place % NAMES_MAX].get() else {
             return intern(text);
@@ -334,7 +333,8 @@ impl Ord for JsonKey {
             .swap_bytes()
             .cmp(&other.head().0.swap_bytes())
             .then_with(|| {
-                let (one, other): (&String, &String) = (self, other);
+                let one: &String = self;
+                let other: &String = other;
                 if std::ptr::eq(one, other) {
                     Ordering::Equal
                 } else {

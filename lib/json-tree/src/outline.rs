@@ -53,16 +53,15 @@ pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<ContainerSpan>,
 /// What [`check`] returns for a text that this crate has printed.
 pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
     assert!(u32::try_from(text.len()).is_ok(), "the text is too long");
-    let (mut spans, text) = (room_for_spans(text), text.as_bytes());
-    let (mut open, mut count, mut level, mut outline) = (
-        0,
-        0,
-        1,
-        TreeOutline {
-            depth: 1,
-            has_empty_list: false,
-        },
-    );
+    let mut spans = room_for_spans(text);
+    let text = text.as_bytes();
+    let mut open = 0;
+    let mut count = 0;
+    let mut level = 1;
+    let mut outline = TreeOutline {
+        depth: 1,
+        has_empty_list: false,
+    };
     let _ = punctuation::<true, ()>(text, |at, byte| {
         if byte == b',' {
             count += 1;
@@ -74,7 +73,9 @@ pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
                     next: open,
                     count,
                 });
-                (open, count, level) = (spans.len() as u32 - 1, 1, level + 1);
+                open = spans.len() as u32 - 1;
+                count = 1;
+                level = level + 1;
                 outline.depth = outline.depth.max(level);
             }
         } else if text[at - 1] | 0x20 == b'{' {
@@ -86,7 +87,9 @@ pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
                 count,
             };
             let around = std::mem::replace(&mut spans[open as usize], span);
-            (open, count, level) = (around.next, around.count, level - 1);
+            open = around.next;
+            count = around.count;
+            level = level - 1;
         }
         ControlFlow::Continue(())
     });
@@ -139,8 +142,11 @@ impl OutlineScanner<'_> {
     }
 
     fn map(&mut self, mut at: usize, level: usize) -> Option<usize> {
-        let (text, index, disorders) = (self.text.as_bytes(), self.open(level)?, self.disorders);
-        let (mut count, mut previous) = (0, 0..0);
+        let text = self.text.as_bytes();
+        let index = self.open(level)?;
+        let disorders = self.disorders;
+        let mut count = 0;
+        let mut previous = 0..0;
         loop {
             if *text.get(at + 1)? != b'"' {
                 return None;
@@ -156,7 +162,8 @@ impl OutlineScanner<'_> {
                 self.disorders += 1;
             }
             at = self.value(text, key.end + 2, level)?;
-            (count, previous) = (count + 1, key);
+            count = count + 1;
+            previous = key;
             match *text.get(at)? {
                 b',' => {}
                 b'}' => {
@@ -169,7 +176,9 @@ impl OutlineScanner<'_> {
 
     #[inline(never)]
     fn list(&mut self, mut at: usize, level: usize) -> Option<usize> {
-        let (text, index, mut count) = (self.text.as_bytes(), self.open(level)?, 0);
+        let text = self.text.as_bytes();
+        let index = self.open(level)?;
+        let mut count = 0;
         loop {
             at = self.value(text, at + 1, level)?;
             count += 1;
@@ -222,7 +231,9 @@ fn ascends(text: &str, one: Range<usize>, next: Range<usize>) -> bool {
             .copied()
             .map(u64::from_le_bytes)
     };
-    let (one_length, next_length, mut same) = (one.end - one.start, next.end - next.start, 0);
+    let one_length = one.end - one.start;
+    let next_length = next.end - next.start;
+    let mut same = 0;
     while let (Some(left), Some(right)) = (word(one.start + same), word(next.start + same)) {
         let equal_bits = (left ^ right).trailing_zeros() & !7;
         same += equal_bits as usize / 8;
@@ -230,7 +241,8 @@ fn ascends(text: &str, one: Range<usize>, next: Range<usize>) -> bool {
             return one_length < next_length;
         }
         if equal_bits < 64 {
-            let (left, right) = ((left >> equal_bits) as u8, (right >> equal_bits) as u8);
+            let left = (left >> equal_bits) as u8;
+            let right = (right >> equal_bits) as u8;
             // Escapes are not in the order of their characters.
             if left == b'\\' || right == b'\\' || bytes[one.start + same - 1] == b'\\' {
                 break;

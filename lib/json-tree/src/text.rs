@@ -187,7 +187,9 @@ pub(crate) fn unescape(text: &str, mut at: usize) -> (String, usize) {
 /// The number at a position, and the position after it. Returns `None` unless equal numbers are printed as exactly this text.
 #[inline]
 pub(crate) fn read_number(text: &str, at: usize) -> Option<(Number, usize)> {
-    let (bytes, mut end, mut whole) = (text.as_bytes(), at, 0_u64);
+    let bytes = text.as_bytes();
+    let mut end = at;
+    let mut whole = 0_u64;
     while let Some(digit @ b'0'..=b'9') = bytes.get(end) {
         whole = whole.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
         end += 1;

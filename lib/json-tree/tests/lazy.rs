@@ -100,15 +100,18 @@ proptest! {
 
     #[test]
     fn printed_maps_keep_their_text_in_any_company(model in model(), at: Index, exchanged: [Index; 2], repeats: bool) {
-        let (printed, all) = (model.to_string(), pointers(&model));
+        let printed = model.to_string();
+        let all = pointers(&model);
         let text = disordered(&model, at.get::<String>(&all), exchanged, repeats);
         let tree = lazy(&text);
         prop_assert_eq!(tree.to_string(), &*printed);
         prop_assert_eq!(&parse(text.as_bytes())?, &plain(&printed));
         for pointer in &all {
-            let (own, expected) = (tree.pointer(pointer).unwrap(), model.pointer(pointer).unwrap());
+            let own = tree.pointer(pointer).unwrap();
+            let expected = model.pointer(pointer).unwrap();
             prop_assert_eq!(serde_json::to_string(own)?, expected.to_string());
-            let (Some(own), Some(members)) = (own.as_object(), expected.as_object()) else { continue };
+            let Some(own) = own.as_object() else { continue };
+            let Some(members) = expected.as_object() else { continue };
             prop_assert_eq!((own.len(), own.is_empty()), (members.len(), members.is_empty()));
             if text == printed && !members.is_empty() && !text.contains("-0.0") {
                 let expected = expected.to_string();
@@ -119,7 +122,8 @@ proptest! {
 
     #[test]
     fn a_printed_text_needs_no_check(model in model(), at: Index, exchanged: [Index; 2], repeats: bool) {
-        let (printed, mut out) = (model.to_string(), Vec::new());
+        let printed = model.to_string();
+        let mut out = Vec::new();
         let pointer = at.get(&pointers(&model)).clone();
         let text = disordered(&model, &pointer, exchanged, repeats);
         let mut printer = JsonPrinter::new(&mut out);
@@ -131,7 +135,8 @@ proptest! {
             prop_assert_eq!((&tree, serde_json::to_string(&tree)?), (&checked, printed.clone()));
         }
         if is_printed && model.is_object() {
-            let (trusted, checked) = (Map::from_printed(printed.clone().into()), Map::from_text(printed.clone().into()));
+            let trusted = Map::from_printed(printed.clone().into());
+            let checked = Map::from_text(printed.clone().into());
             prop_assert_eq!((trusted.outline(), serde_json::to_string(&trusted)?), (checked.outline(), printed));
         }
     }
@@ -157,8 +162,10 @@ proptest! {
     fn a_change_reaches_no_clone_and_shows_in_each_comparison(
         model in model(), at: Index, step in 0..5, key in texts(KEYS), value in model(), keeps_clone: bool,
     ) {
-        let (before, mut changed) = (model.to_string(), model.clone());
-        let (mut tree, own) = (lazy(&before), lazy(&value.to_string()));
+        let before = model.to_string();
+        let mut changed = model.clone();
+        let mut tree = lazy(&before);
+        let own = lazy(&value.to_string());
         let clone = if keeps_clone { tree.clone() } else { lazy(&before) };
         let pointer = at.get(&pointers(&model)).clone();
         match (tree.pointer_mut(&pointer).unwrap(), changed.pointer_mut(&pointer).unwrap(), step) {
@@ -173,7 +180,10 @@ proptest! {
             }
             (Value::Array(items), Model::Array(of_model), 0..3) => drop((items.pop(), of_model.pop())),
             (_, _, 3) => {}
-            (part, of_model, _) => (*part, *of_model) = (own, value),
+            (part, of_model, _) => {
+*part = own;
+*of_model = value;
+}
         }
         let after = changed.to_string();
         prop_assert_eq!((tree.to_string(), clone.to_string()), (after.clone(), before.clone()));
@@ -188,7 +198,8 @@ proptest! {
     fn paths_are_followed_name_by_name(model in model(), at: Index, added in prop_oneof![Just(String::new()), texts(KEYS)]) {
         let path = at.get(&pointers(&model)).replace('/', ".") + &added;
         let path = path.strip_prefix('.').unwrap_or(&path);
-        let (tree, expected) = (lazy(&model.to_string()), path.split('.').try_fold(&model, |parent, name| parent.get(name)));
+        let tree = lazy(&model.to_string());
+        let expected = path.split('.').try_fold(&model, |parent, name| parent.get(name));
         prop_assert_eq!(tree.at(path).map(Value::to_string), expected.map(Model::to_string));
         prop_assert_eq!(tree.get(path).map(Value::to_string), model.get(path).map(Model::to_string));
         prop_assert_eq!(tree.as_object().and_then(|map| map.get_key(&path.into())), tree.get(path));

@@ -30,7 +30,8 @@ fn text() -> impl Strategy<Value = String> {
 proptest! {
     #[test]
     fn text_is_read_and_written_alike(text in text(), pointer in "a?(/(0|1|01|\\+1|a|b|~0|~1|)){0,2}") {
-        let (tree, model): (Value, Model) = (parse(text.as_bytes())?, serde_json::from_str(&text)?);
+        let tree: Value = parse(text.as_bytes())?;
+        let model: Model = serde_json::from_str(&text)?;
         let mut written = Vec::new();
         tree.write(&mut written);
         prop_assert_eq!(String::from_utf8(written)?, model.to_string());
@@ -42,7 +43,9 @@ proptest! {
 
     #[test]
     fn changes_of_a_map_do_not_reach_its_clones(steps in vec((0..12, KEYS, 0..100), 0..200)) {
-        let (mut map, mut model, mut clones) = (Map::new(), BTreeMap::<String, Value>::new(), Vec::new());
+        let mut map = Map::new();
+        let mut model = BTreeMap::<String, Value>::new();
+        let mut clones = Vec::new();
         for (step, key, number) in steps {
             let value = Value::from(number);
             match step {

@@ -109,11 +109,9 @@ impl ConnectionTracker {
 
     /// Counts a new connection, and closes another one if the limit is reached. `None` if the new one has to be closed.
     pub fn admit(&self, from: IpAddr) -> Option<TrackedConnection> {
-        let (owner, activity, mut pools) = (
-            ConnectionOwner::of(from),
-            Arc::new(ConnectionActivity::new()),
-            locked(&self.0),
-        );
+        let owner = ConnectionOwner::of(from);
+        let activity = Arc::new(ConnectionActivity::new());
+        let mut pools = locked(&self.0);
         let spares_busy = pools.authenticated.is_none();
         let mut room = pools.protected.make_room(&owner, |other| other.is_beginning());
         let is_protected = !matches!(room, PoolAdmission::Refused);
@@ -169,10 +167,8 @@ impl Pools {
 
     /// Counts a connection among those with a large head, or closes it. An anonymous one makes room even if it is busy.
     fn add_large_head(&mut self, owner: &ConnectionOwner, number: u64, activity: Arc<ConnectionActivity>) {
-        let (pool, spares_busy) = (
-            self.with_large_head(owner),
-            matches!(owner, ConnectionOwner::User(_)),
-        );
+        let pool = self.with_large_head(owner);
+        let spares_busy = matches!(owner, ConnectionOwner::User(_));
         let room = pool.make_room(owner, |other| spares_busy && other.is_busy());
         match room {
             PoolAdmission::Refused => activity.close(),
@@ -190,8 +186,10 @@ impl TrackedConnection {
         if place.is_authenticated.swap(true, SeqCst) {
             return;
         }
-        let (user, mut guard) = (ConnectionOwner::User(user.into()), locked(&place.connections.0));
-        let (pools, mut owner) = (&mut *guard, locked(&place.owner));
+        let user = ConnectionOwner::User(user.into());
+        let mut guard = locked(&place.connections.0);
+        let pools = &mut *guard;
+        let mut owner = locked(&place.owner);
         let Some(authenticated) = &mut pools.authenticated else {
             return;
         };
@@ -213,7 +211,8 @@ impl TrackedConnection {
 
     /// Counts the connection among the few that may send large request heads. It is called once at most.
     pub(crate) fn has_large_head(&self) {
-        let (place, mut pools) = (&*self.0, locked(&self.0.connections.0));
+        let place = &*self.0;
+        let mut pools = locked(&self.0.connections.0);
         pools.add_large_head(&locked(&place.owner), place.number, place.activity.clone());
     }
 
@@ -298,7 +297,8 @@ impl Drop for BusyGuard {
 
 impl Drop for ConnectionRegistration {
     fn drop(&mut self) {
-        let (mut pools, owner) = (locked(&self.connections.0), locked(&self.owner));
+        let mut pools = locked(&self.connections.0);
+        let owner = locked(&self.owner);
         pools.protected.remove(&owner, self.number);
         pools.with_large_head(&owner).remove(&owner, self.number);
         match (&*owner, &mut pools.authenticated) {

@@ -75,8 +75,14 @@ impl HeadMeter {
                 StreamPosition::Preface(at) if PREFACE[*at] != first => {
                     self.position = StreamPosition::Http1(None)
                 }
-                StreamPosition::Preface(at) if *at + 1 < PREFACE.len() => (*at, bytes) = (*at + 1, rest),
-                StreamPosition::Preface(_) => (self.position, bytes) = (StreamPosition::Content(0), rest),
+                StreamPosition::Preface(at) if *at + 1 < PREFACE.len() => {
+                    *at += 1;
+                    bytes = rest;
+                }
+                StreamPosition::Preface(_) => {
+                    self.position = StreamPosition::Content(0);
+                    bytes = rest;
+                }
                 // What arrives during a request is its body, or belongs to a tunnel.
                 StreamPosition::Http1(used) => {
                     let activity = connection.activity();
@@ -98,10 +104,12 @@ impl HeadMeter {
                 }
                 StreamPosition::Content(left) => {
                     let skipped = bytes.len().min(*left);
-                    (*left, bytes) = (*left - skipped, &bytes[skipped..]);
+                    *left = *left - skipped;
+                    bytes = &bytes[skipped..];
                 }
                 StreamPosition::FrameStart(start, at) => {
-                    (start[*at], bytes) = (first, rest);
+                    start[*at] = first;
+                    bytes = rest;
                     *at += 1;
                     if *at == FRAME_START_BYTES {
                         let [high, middle, low, kind, ..] = *start;

@@ -95,7 +95,9 @@ impl<T> ConnectionPool<T> {
         let Some(largest) = largest.cloned() else {
             return PoolAdmission::Refused;
         };
-        let (theirs, most, own) = (&self.owned[&largest], count(&largest), count(owner));
+        let theirs = &self.owned[&largest];
+        let most = count(&largest);
+        let own = count(owner);
         let idle = theirs.iter().find(|(_, connection)| !is_busy(connection));
         let number = idle
             .or(theirs.first_key_value().filter(|_| own + 1 < most))
@@ -142,9 +144,8 @@ mod tests {
     /// Each word is a connection, the oldest first: the letter of its owner, a digit, and `!` if it is busy.
     #[track_caller]
     fn check(open: &'static str, new: &str, expected: &PoolAdmission<&str>) {
-        let (mut pool, owner) = (ConnectionPool::new(4), |word: &str| {
-            ConnectionOwner::User(word[..1].into())
-        });
+        let mut pool = ConnectionPool::new(4);
+        let owner = |word: &str| ConnectionOwner::User(word[..1].into());
         (0..)
             .zip(open.split(' '))
             .for_each(|(number, word)| pool.insert(owner(word), number, word));

@@ -136,7 +136,8 @@ pub async fn serve_http1<S, F, B>(
     F: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
-    let (mut builder, requests) = (http1::Builder::new(), RequestCounter::of(connection));
+    let mut builder = http1::Builder::new();
+    let requests = RequestCounter::of(connection);
     let stream = MeteredStream::new(stream, connection, limits.head_bytes);
     builder
         .max_buf_size(limits.head_bytes)
@@ -247,7 +248,8 @@ impl RequestCounter {
         self: &Arc<Self>,
         answer: F,
     ) -> impl Future<Output = Result<Response<BusyBody<B>>, Infallible>> + use<F, B> {
-        let (busy, mut unanswered) = (self.connection.busy(), ResetGuard(Some(self.clone())));
+        let busy = self.connection.busy();
+        let mut unanswered = ResetGuard(Some(self.clone()));
         answer.map(move |response| {
             unanswered.dismiss();
             Ok(response.map(|body| BusyBody { body, _busy: busy }))

@@ -69,7 +69,8 @@ fn connect() -> DuplexStream {
 
 /// Sends bytes, and returns the seconds until the server closes the connection and the beginning of what it has sent.
 async fn until_closed(mut stream: DuplexStream, sent: &[u8]) -> (u64, String) {
-    let (began, mut received) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut received = Vec::new();
     stream.write_all(sent).await.unwrap();
     stream.read_to_end(&mut received).await.unwrap();
     (
@@ -105,7 +106,9 @@ async fn idleness_counts_from_the_end_of_the_last_response() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_reader_gets_the_end_of_its_response() {
-    let (mut stream, mut piece, mut count) = (connect(), vec![0; 64 << 10], 0);
+    let mut stream = connect();
+    let mut piece = vec![0; 64 << 10];
+    let mut count = 0;
     stream.write_all(b"GET /large HTTP/1.1\r\n\r\n").await.unwrap();
     while let length @ 1.. = stream.read(&mut piece).await.unwrap() {
         count += length;
@@ -125,7 +128,8 @@ async fn a_head_has_a_size_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tunnel_may_be_silent_but_ends_with_its_credential() {
-    let (connection, mut piece) = (admit(&ConnectionTracker::public("test", 1), 1), [0; 1024]);
+    let connection = admit(&ConnectionTracker::public("test", 1), 1);
+    let mut piece = [0; 1024];
     let mut stream = connect_as(connection.clone());
     stream.write_all(UPGRADE).await.unwrap();
     assert!(stream.read(&mut piece).await.unwrap() > 0);
@@ -154,7 +158,8 @@ async fn a_client_that_resets_its_streams_loses_its_connection() {
 #[tokio::test]
 async fn anonymous_clients_displace_only_each_other() {
     let connections = ConnectionTracker::authenticating("test", 3, 2);
-    let (ann, arriving) = (admit(&connections, 1), admit(&connections, 2));
+    let ann = admit(&connections, 1);
+    let arriving = admit(&connections, 2);
     ann.authenticate("ann");
     let flood: Vec<_> = (0..10)
         .map(|_| admit(&connections, 1))
@@ -203,7 +208,8 @@ async fn a_refused_head_says_that_the_connection_closes() {
         until_closed(connect(), head(250).as_bytes()).await.1,
         "HTTP/1.1 200"
     );
-    let (mut stream, mut received) = (connect(), String::new());
+    let mut stream = connect();
+    let mut received = String::new();
     stream
         .write_all(head(300).replace("connection: close\r\n", "").as_bytes())
         .await
@@ -231,7 +237,8 @@ async fn few_connections_hold_a_large_head() {
         "x".repeat(60_000)
     );
     for (sent, expected) in [(http1, 33), (http2, 33), (body.into_bytes(), 41)] {
-        let (connections, mut all) = (ConnectionTracker::authenticating("test", 100, 100), Vec::new());
+        let connections = ConnectionTracker::authenticating("test", 100, 100);
+        let mut all = Vec::new();
         for number in 0..41 {
             let connection = admit(&connections, 1);
             if number == 0 {

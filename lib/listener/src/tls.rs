@@ -41,7 +41,8 @@ pub fn expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
         // The last second is a part of the lifetime.
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(seconds).ok()? + 1))
     };
-    let ((leaf, issuers), now) = (chain.split_first()?, SystemTime::now());
+    let (leaf, issuers) = chain.split_first()?;
+    let now = SystemTime::now();
     issuers
         .iter()
         .filter_map(end)

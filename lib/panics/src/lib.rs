@@ -111,7 +111,8 @@ pub async fn restarting<F: Future>(
 ) -> Option<F::Output> {
     let mut attempts = PanicBackoff::of(component);
     loop {
-        let (attempt, began) = (stop.child_token(), Instant::now());
+        let attempt = stop.child_token();
+        let began = Instant::now();
         let ending = attempt.clone().drop_guard();
         let result = contained(component, "", async { start(attempt.clone()).await }).await;
         if result.is_some() && (!attempt.is_cancelled() || stop.is_cancelled()) {
@@ -204,7 +205,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_panic_doubles_the_pause_until_an_attempt_lasts() {
-        let (began, mut starts) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut starts = Vec::new();
         let result = retrying("doubling", || {
             starts.push(began.elapsed().as_secs());
             let attempt = starts.len();
@@ -235,7 +237,8 @@ mod tests {
                 "the tasks of earlier attempts have ended"
             );
             tokens.push(attempt.clone());
-            let (state, is_first) = (Mutex::new(0), tokens.len() == 1);
+            let state = Mutex::new(0);
+            let is_first = tokens.len() == 1;
             async move {
                 for _ in 0..2 {
                     contain("stateful", "a/b", || {
@@ -256,7 +259,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_component_that_is_stopped_does_not_start_again() {
-        let (stop, began) = (CancellationToken::new(), Instant::now());
+        let stop = CancellationToken::new();
+        let began = Instant::now();
         let failing = restarting("stopped", stop.clone(), |_| async {
             stop.cancel();
             panic!("an injected fault");

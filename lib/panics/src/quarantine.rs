@@ -67,7 +67,8 @@ impl Quarantine {
     }
 
     fn blame(&self, uid: &str, subject: impl Display) {
-        let (mut all, last) = (self.lock(), Instant::now());
+        let mut all = self.lock();
+        let last = Instant::now();
         let count = all.remove(uid).map_or(1, |before| before.count.saturating_add(1));
         if all.len() == OBJECTS_MAX
             && let Some(oldest) = all
@@ -88,10 +89,8 @@ impl Quarantine {
         );
         drop(all);
         if count >= PANICS_MAX {
-            let (mut in_use, own) = (
-                IN_USE.lock().unwrap_or_else(PoisonError::into_inner),
-                Arc::downgrade(&self.0),
-            );
+            let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+            let own = Arc::downgrade(&self.0);
             in_use.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&own));
             in_use.push(own);
             tracing::error!(object = %subject, uid, "setting aside an object that causes panics");

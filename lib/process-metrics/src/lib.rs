@@ -66,7 +66,8 @@ impl ProcessUsage {
     fn now() -> Option<Self> {
         let read = |file: &str| std::fs::read_to_string(format!("/proc/self/{file}")).ok();
         let descriptors = std::fs::read_dir("/proc/self/fd").ok()?.count();
-        let (stat, status) = (read("stat")?, read("status")?);
+        let stat = read("stat")?;
+        let status = read("status")?;
         let booted = std::fs::read_to_string("/proc/stat").ok()?;
         Some(Self {
             cpu_seconds: cpu_seconds(&stat)?,

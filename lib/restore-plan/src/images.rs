@@ -109,7 +109,8 @@ pub(crate) fn choose(request: &RestoreRequest, states: &ImageStates) -> ImageCho
         }
         Some(now) if choice.source == BlobLocation::Lost => return choice.stays(now, ImageObstacle::Gone),
         Some(now) => {
-            (record.namespace_uid, record.former_uids) = (now.namespace_uid.clone(), now.former_uids.clone());
+            record.namespace_uid = now.namespace_uid.clone();
+            record.former_uids = now.former_uids.clone();
             choice.replaces = Some(now.clone());
         }
         None if !is_restore && request.scope == RestoreScope::Object => {

@@ -116,10 +116,8 @@ impl ImageChoice {
         } else {
             format!("namespaces/{namespace}")
         };
-        let (name, restore) = (
-            &self.name,
-            format!("kontiki restore -n {namespace} --at rev:{revision}"),
-        );
+        let name = &self.name;
+        let restore = format!("kontiki restore -n {namespace} --at rev:{revision}");
         Some(match (self.obstacle, &self.record) {
             (Some(ImageObstacle::Command), None) => format!(
                 "{owner} no longer has the pushed image {name}, so pods ask a registry for it; an administrator gets it back with: {restore}"

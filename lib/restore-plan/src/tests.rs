@@ -32,7 +32,9 @@ fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
         named: copy("first"),
         former: Vec::new(),
     };
-    let (mut present, mut held, mut backups) = (CurrentVolume::Same(then.clone()), Vec::new(), Vec::new());
+    let mut present = CurrentVolume::Same(then.clone());
+    let mut held = Vec::new();
+    let mut backups = Vec::new();
     for word in description.split_whitespace() {
         let undo_revision = (word == "replaced").then_some(7);
         let former = vec![FormerDataset {
@@ -224,13 +226,11 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
         ("without volumes", "1m 7m", "6", "1m"),
         ("a scheduled backup", "2s 4m 5s", "3", "2s"),
     ] {
-        let (all, named) = (
-            Vec::from_iter(all.split(' ').map(backup)),
-            NamedBackup {
-                end: time("3"),
-                manual_until: time(manual_until),
-            },
-        );
+        let all = Vec::from_iter(all.split(' ').map(backup));
+        let named = NamedBackup {
+            end: time("3"),
+            manual_until: time(manual_until),
+        };
         let found = backups::eligible(&all, None, Some(named));
         assert_eq!(
             Vec::from_iter(found.iter().map(|one| one.id.as_str())).join(" "),

@@ -281,7 +281,8 @@ impl VolumeStates {
 
     /// The latest state up to `bound` among the copies.
     fn on_nodes(&self, bound: Timestamp) -> Option<DataChoice> {
-        let (then, discarded) = (self.then.as_ref()?, self.discarded());
+        let then = self.then.as_ref()?;
+        let discarded = self.discarded();
         let former = then.former.iter().map(|former| (&former.at, former.until));
         let beginnings = then
             .former

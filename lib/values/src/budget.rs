@@ -129,7 +129,11 @@ impl TreeSize {
 
     #[inline]
     fn take(&mut self, values: usize, bytes: usize) -> Option<()> {
-        (self.values, self.bytes) = (self.values.checked_sub(values)?, self.bytes.checked_sub(bytes)?);
+        let values_left = self.values.checked_sub(values)?;
+        let bytes_left = self.bytes.checked_sub(bytes)?;
+
+        self.values = values_left;
+        self.bytes = bytes_left;
         Some(())
     }
 
@@ -221,10 +225,8 @@ pub fn abridged<'a>(text: impl Into<Cow<'a, str>>, bytes_max: usize) -> Cow<'a, 
         return text;
     }
     let half = bytes_max.saturating_sub(GAP.len()) / 2;
-    let (head, tail) = (
-        text.floor_char_boundary(half),
-        text.ceil_char_boundary(text.len() - half),
-    );
+    let head = text.floor_char_boundary(half);
+    let tail = text.ceil_char_boundary(text.len() - half);
     Cow::Owned([&text[..head], GAP, &text[tail..]].concat())
 }
 

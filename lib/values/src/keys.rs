@@ -31,7 +31,8 @@ pub fn unknown(tree: &Value, shape: &str, path: &str) -> Vec<String> {
         }
         _ => return Vec::new(),
     };
-    let (known, mut found) = (fields(shape), Vec::new());
+    let known = fields(shape);
+    let mut found = Vec::new();
     for (key, value) in object {
         let path = if path.is_empty() {
             key.clone()
@@ -69,7 +70,8 @@ pub fn nearest<'a>(wrong: &str, known: impl IntoIterator<Item = &'a str>) -> Opt
 
 /// The keys at the top of a shape, with the shapes below them.
 fn fields(shape: &str) -> Vec<(&str, Option<&str>)> {
-    let (mut fields, mut rest) = (Vec::new(), shape.trim_start());
+    let mut fields = Vec::new();
+    let mut rest = shape.trim_start();
     while !rest.is_empty() {
         let (name, after) = rest.split_at(rest.find([' ', '\n', '{']).unwrap_or(rest.len()));
         let mut depth = 0;

@@ -132,7 +132,8 @@ impl Histogram {
 
     /// The upper bound in seconds of the bucket that contains a share of the observations, such as 0.99.
     pub fn quantile(&self, share: f64) -> Option<f64> {
-        let (wanted, mut below) = (self.count() as f64 * share, 0);
+        let wanted = self.count() as f64 * share;
+        let mut below = 0;
         let reached = self.buckets.iter().position(|bucket| {
             below += bucket.load(Ordering::Relaxed);
             below > 0 && below as f64 >= wanted

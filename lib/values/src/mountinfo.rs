@@ -41,12 +41,11 @@ pub fn containing(table: &[u8], path: &Path) -> Option<MountEntry> {
 
 fn parse_line(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|byte| *byte == b' ');
-    let (point, mount_options) = (fields.nth(4)?, fields.next()?);
+    let point = fields.nth(4)?;
+    let mount_options = fields.next()?;
     // The optional fields end with a hyphen. The type of the file system follows, and then the source.
-    let (kind, source) = (
-        fields.by_ref().skip_while(|field| *field != b"-").nth(1)?,
-        fields.next()?,
-    );
+    let kind = fields.by_ref().skip_while(|field| *field != b"-").nth(1)?;
+    let source = fields.next()?;
     let options = [mount_options, fields.next_back().unwrap_or_default()].join(&b',');
     Some(MountEntry {
         point: OsString::from_vec(unescape(point)).into(),

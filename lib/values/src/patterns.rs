@@ -130,7 +130,8 @@ impl PatternSyntax {
         let mut pattern = self.pattern(source.clone(), program?, built);
         let (table, bytes) = TransitionTable::of(&pattern.program, &pattern.alphabet);
         // The estimate for parsing is far above what remains of it.
-        (pattern.table, pattern.bytes) = (table, parsed.max(pattern.bytes + bytes));
+        pattern.table = table;
+        pattern.bytes = parsed.max(pattern.bytes + bytes);
         Ok(pattern)
     }
 
@@ -193,8 +194,10 @@ impl Pattern {
         budget: &mut MatchBudget<'_>,
         mut next: impl FnMut(&'t str) -> bool,
     ) -> Result<(), SearchStopped> {
-        let (mut lazy, mut simulation) = (None, PikeVm::new(&self.program, budget)?);
-        let (mut at, mut last_end) = (0, None);
+        let mut lazy = None;
+        let mut simulation = PikeVm::new(&self.program, budget)?;
+        let mut at = 0;
+        let mut last_end = None;
         while let Some(from) = self.scan(&mut lazy, text, at, budget)?.earliest_start(at) {
             let Some(found) = simulation.find(text, from, budget)? else {
                 break;
@@ -202,7 +205,8 @@ impl Pattern {
             if (!found.is_empty() || last_end != Some(found.end)) && !next(&text[found.clone()]) {
                 break;
             }
-            (at, last_end) = (found.end, Some(found.end));
+            at = found.end;
+            last_end = Some(found.end);
             if found.is_empty() {
                 let Some(letter) = text[at..].chars().next() else {
                     break;

@@ -60,7 +60,8 @@ pub fn decode_lossy(text: &str) -> Cow<'_, str> {
 
 /// Like [`decode_lossy`], but decodes only the escape sequences of the wanted bytes.
 pub fn decode_only(text: &str, is_wanted: fn(u8) -> bool) -> String {
-    let (mut bytes, mut copied) = (Vec::with_capacity(text.len()), 0);
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut copied = 0;
     for (at, sequence) in sequences(text) {
         if let Some(byte) = byte_of(sequence).filter(|byte| is_wanted(*byte)) {
             bytes.extend(&text.as_bytes()[copied..at]);

@@ -156,7 +156,8 @@ impl Quantity {
         exponent: i32,
         format: QuantityFormat,
     ) -> Option<Result<Self, QuantityError>> {
-        let (whole, fraction) = (parts.whole.len() as i32, parts.fraction.len() as i32);
+        let whole = parts.whole.len() as i32;
+        let fraction = parts.fraction.len() as i32;
         let (precision, scale, mantissa) = match format {
             QuantityFormat::BinarySi if exponent >= 0 && fraction == 0 => (
                 15 - whole - (exponent as f32 * 3.0 / 10.0) as i32 - 1,
@@ -468,10 +469,8 @@ mod tests {
             .chain(large)
             .chain((8..59).flat_map(|bits| [1 << bits, (1 << bits) + 1]));
         for text in numbers.flat_map(|number| suffixes.map(|suffix| format!("{number}{suffix}"))) {
-            let (short, general) = (
-                Quantity::parse(&text).unwrap(),
-                Quantity::parse_any(&text).unwrap(),
-            );
+            let short = Quantity::parse(&text).unwrap();
+            let general = Quantity::parse_any(&text).unwrap();
             let facts = |of: &Quantity| (of.amount.mantissa, of.amount.scale, of.format, of.to_string());
             assert_eq!(facts(&short), facts(&general), "{text}");
         }

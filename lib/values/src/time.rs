@@ -157,7 +157,8 @@ impl TimeParser<'_> {
         };
         let offset = self.offset()?;
         if !self.rest.is_empty() {
-            let (whole, rest) = (quote(self.whole), quote(self.rest));
+            let whole = quote(self.whole);
+            let rest = quote(self.rest);
             return Err(format!("parsing time {whole}: extra text: {rest}"));
         }
         let narrow = |number: i32| i8::try_from(number).unwrap_or(-1);
@@ -274,7 +275,8 @@ impl TimeParser<'_> {
     }
 
     fn cannot_parse(&self, part: &str) -> String {
-        let (whole, rest) = (quote(self.whole), quote(self.rest));
+        let whole = quote(self.whole);
+        let rest = quote(self.rest);
         format!(
             "parsing time {whole} as \"{}\": cannot parse {rest} as \"{part}\"",
             self.layout
@@ -353,7 +355,8 @@ mod tests {
 
     #[test]
     fn the_short_ways_agree_with_the_general_ones() {
-        let (first, last) = (Timestamp::MIN.as_nanosecond(), Timestamp::MAX.as_nanosecond());
+        let first = Timestamp::MIN.as_nanosecond();
+        let last = Timestamp::MAX.as_nanosecond();
         let spread = (0..=2003).map(|step| first + (last - first) * step / 2003);
         for (index, nanoseconds) in spread.chain([-1, 0, 951_782_400_000_000_999]).enumerate() {
             let time = Timestamp::from_nanosecond(nanoseconds).unwrap();
@@ -369,7 +372,8 @@ mod tests {
                     "{text}"
                 );
                 for other in ["0", "3", "6", "9", ":", "/", ",", "z", "é", ""] {
-                    let (mut text, at) = (text.clone(), index % text.len());
+                    let at = index % text.len();
+                    let mut text = text.clone();
                     text.replace_range(at..=at, other);
                     let Some(time) = parse_printed(&text, micro) else {
                         continue;

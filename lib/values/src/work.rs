@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_search_ends_at_the_limit_and_when_it_is_cancelled() {
-        let (pattern, text) = (crate::patterns::compile("b").unwrap(), "a".repeat(1 << 20));
+        let pattern = crate::patterns::compile("b").unwrap();
+        let text = "a".repeat(1 << 20);
         let run = || search(u64::MAX, |budget| pattern.matches(&text, budget));
         let before = spent();
         assert_eq!(limited(10_000, run), Err(SearchStopped::Exceeded));

@@ -60,7 +60,8 @@ impl CachedStorage {
 
     /// It is not synced, because each read compares the hash.
     fn keep(&self, id: Id, content: &[u8]) {
-        let (mut used, bytes) = (lock(&self.used), content.len() as u64);
+        let mut used = lock(&self.used);
+        let bytes = content.len() as u64;
         if used.values().sum::<u64>() + bytes <= BYTES_MAX && (self.has_room)(bytes) && hash(content) == id {
             let created = fs::DirBuilder::new()
                 .recursive(true)

@@ -78,7 +78,8 @@ struct PrecopiedVolume {
 
 impl Default for PassThresholds {
     fn default() -> Self {
-        let (margin, quick_pass) = (Duration::from_secs(2), Duration::from_secs(1));
+        let margin = Duration::from_secs(2);
+        let quick_pass = Duration::from_secs(1);
         Self {
             margin,
             quick_pass,
@@ -103,7 +104,8 @@ impl PointInTimeCopy<'_> {
             QuiesceMode::Stopped => None,
         };
         self.link.hold()?;
-        let (time, began) = (Timestamp::now(), Instant::now());
+        let time = Timestamp::now();
+        let began = Instant::now();
         let views = self.still_views(&lives, capture, began)?;
         let pause = began.elapsed();
         let mut finish = || {
@@ -148,14 +150,12 @@ impl PointInTimeCopy<'_> {
             for (live, copier) in lives.iter_mut().zip(&mut *copiers) {
                 if let Some((view, began)) = self.survey(live)?.filter(|_| pass < LIVE_PASSES_MAX) {
                     copier.copy(&view)?;
-                    (*live, is_repeated) = (
-                        PrecopiedVolume {
-                            changed_bytes: view.summary.hot_bytes,
-                            view,
-                            began,
-                        },
-                        true,
-                    );
+                    *live = PrecopiedVolume {
+                        changed_bytes: view.summary.hot_bytes,
+                        view,
+                        began,
+                    };
+                    is_repeated = true;
                 }
             }
             if !is_repeated {
@@ -171,7 +171,8 @@ impl PointInTimeCopy<'_> {
         const BYTES_OF_A_FILE: u64 = 32 << 10;
         /// A move sends only the changed blocks of a hot file. After this many quick passes, these are worth sending.
         const LONG_PASS: u32 = 10;
-        let (began, lasted) = (Instant::now(), live.began.elapsed());
+        let began = Instant::now();
+        let lasted = live.began.elapsed();
         if lasted < self.tuning.quick_pass {
             return Ok(None);
         }

@@ -84,10 +84,8 @@ impl WorkerPipes {
     }
 
     pub fn progress(&self) -> CommandProgress {
-        let (bytes, total) = (
-            self.bytes.load(Ordering::Relaxed),
-            self.total.load(Ordering::Relaxed),
-        );
+        let bytes = self.bytes.load(Ordering::Relaxed);
+        let total = self.total.load(Ordering::Relaxed);
         CommandProgress {
             bytes: if total == 0 { bytes } else { bytes.min(total) },
             total,

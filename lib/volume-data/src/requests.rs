@@ -73,7 +73,8 @@ impl RepositoryFileKind {
 
 impl RepositoryFileName {
     pub fn path(&self) -> String {
-        let (directory, id) = (self.kind.directory(), self.id.to_hex());
+        let directory = self.kind.directory();
+        let id = self.id.to_hex();
         match self.kind {
             RepositoryFileKind::Config => directory.to_owned(),
             RepositoryFileKind::Pack => format!("{directory}/{}/{}", &id[..2], &*id),

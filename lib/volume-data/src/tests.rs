@@ -314,12 +314,10 @@ async fn relay(
     stream: impl AsyncRead + AsyncWrite,
     mut on: impl FnMut(&ControlMessage),
 ) {
-    let (
-        VolumeWorker {
-            input, mut output, ..
-        },
-        (mut from, mut to),
-    ) = (worker, tokio::io::split(stream));
+    let VolumeWorker {
+        input, mut output, ..
+    } = worker;
+    let (mut from, mut to) = tokio::io::split(stream);
     let input = tokio::sync::Mutex::new(input);
     let down = async {
         while let Ok(Some(frame)) = VolumeFrame::read(&mut from).await {

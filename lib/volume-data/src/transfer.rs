@@ -43,7 +43,8 @@ pub(crate) fn send(
 }
 
 pub(crate) fn receive(link: &WorkerPipes, files: &Path) -> Result<VolumeCommandOutcome> {
-    let (mut writer, mut stream) = (TreeWriter::new(files)?, BufReader::new(link.stream()));
+    let mut writer = TreeWriter::new(files)?;
+    let mut stream = BufReader::new(link.stream());
     if decode::<u8>(&mut stream).cannot("receive the files")? != VERSION {
         return Err(WorkerError::Invalid(
             "the sending node uses another format; upgrade both nodes to the same version".to_owned(),

@@ -114,7 +114,8 @@ impl VolumeWorker {
         launch: impl FnOnce(OwnedFd, OwnedFd) -> io::Result<Option<tokio::process::Child>>,
     ) -> io::Result<Self> {
         let job = serde_json::to_vec(job)?;
-        let ((mut input, its_input), (its_output, output)) = (pipe::pipe()?, pipe::pipe()?);
+        let (mut input, its_input) = pipe::pipe()?;
+        let (its_output, output) = pipe::pipe()?;
         for pipe in [input.as_fd(), output.as_fd()] {
             // A small pipe only costs more switches between the processes.
             let _ = rustix::pipe::fcntl_setpipe_size(pipe, frames::BYTES_MAX);

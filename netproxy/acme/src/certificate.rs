@@ -44,10 +44,8 @@ impl PemKeyPair {
 impl LeafCertificate {
     /// The certificate of a Secret and the directory of its authority, if this controller has stored it.
     pub fn stored_in(secret: &UntypedObject) -> Option<(Self, &str)> {
-        let (chain, annotations) = (
-            STANDARD.decode(secret.data.get("tls.crt")?).ok()?,
-            &secret.metadata.annotations,
-        );
+        let chain = STANDARD.decode(secret.data.get("tls.crt")?).ok()?;
+        let annotations = &secret.metadata.annotations;
         annotations
             .get(DIGEST)
             .filter(|stored| **stored == digest(&chain))?;
@@ -65,10 +63,8 @@ impl LeafCertificate {
             GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
             _ => None,
         });
-        let (start, end) = (
-            leaf.validity().not_before.timestamp(),
-            leaf.validity().not_after.timestamp(),
-        );
+        let start = leaf.validity().not_before.timestamp();
+        let end = leaf.validity().not_after.timestamp();
         let [renewal, expiry] =
             [end - (end - start) / 3, end].map(|second| Timestamp::from_second(second).ok());
         Some(Self {

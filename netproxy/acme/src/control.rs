@@ -43,7 +43,8 @@ pub fn control(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()
 }
 
 async fn run(client: Client, stop: CancellationToken) {
-    let (mut caches, queue) = (CacheGroup::new(client.clone()), WorkQueue::with_retry_max(RETRY));
+    let mut caches = CacheGroup::new(client.clone());
+    let queue = WorkQueue::with_retry_max(RETRY);
     let inputs = AcmeInputs::follow(&mut caches, &queue).await;
     let recorder = EventRecorder::start(client.clone(), "acme", EventApi::Count, stop.clone());
     let controller = AcmeController {
@@ -96,7 +97,8 @@ impl Reconcile for AcmeController {
             );
             return Ok(Action::RequeueAfter(RECHECK));
         };
-        let (secret, now) = (read_secret(&self.client, key).await?, Timestamp::now());
+        let secret = read_secret(&self.client, key).await?;
+        let now = Timestamp::now();
         let view = SecretView {
             key,
             secret: secret.as_ref(),

@@ -68,7 +68,8 @@ impl AcmeInputs {
             change.latest().request.is_some()
         });
         caches.changed().await;
-        let (due, known) = (queue.clone(), ingresses.clone());
+        let due = queue.clone();
+        let known = ingresses.clone();
         let held = caches.follow::<HeldHosts>(
             WatchSource::all(&SECRETS).namespace(INGRESS_NAMESPACE),
             move |change| {
@@ -88,7 +89,8 @@ impl AcmeInputs {
             },
         );
         let [settings, roots] = ["kontiki-settings", "acme-authority"].map(|name| {
-            let (due, known) = (queue.clone(), ingresses.clone());
+            let due = queue.clone();
+            let known = ingresses.clone();
             caches.follow::<UntypedObject>(views::settings(name), move |_| {
                 known.all().iter().for_each(|ingress| ingress.enqueue(&due));
                 false

@@ -186,7 +186,8 @@ mod tests {
 
     #[test]
     fn new_hosts_leave_room_for_other_namespaces_and_for_renewals() {
-        let (mut ledger, mut host) = (OrderLedger::default(), 0);
+        let mut ledger = OrderLedger::default();
+        let mut host = 0;
         let mut sent = |namespace: &str, minute, is_renewal| {
             let first = host;
             while ledger

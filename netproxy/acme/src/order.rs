@@ -98,7 +98,8 @@ pub async fn certificate(
 }
 
 async fn challenges(order: &mut Order) -> Result<Vec<AcmeChallenge>, AcmeOrderError> {
-    let (mut open, mut authorizations) = (Vec::new(), order.authorizations());
+    let mut open = Vec::new();
+    let mut authorizations = order.authorizations();
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         if authorization.status == AuthorizationStatus::Valid {
             return Err(AcmeOrderError::Reused);

@@ -78,7 +78,8 @@ pub fn plan(view: &SecretView<'_>, now: Timestamp) -> CertificatePlan {
 
 /// The hosts that the certificate may have, and the first reason why another one is left out.
 pub fn hosts(view: &SecretView<'_>) -> (BTreeSet<String>, Option<String>) {
-    let (mut hosts, mut refusal) = (BTreeSet::new(), None);
+    let mut hosts = BTreeSet::new();
+    let mut refusal = None;
     for ingress in view.ingresses {
         match requested(view, ingress) {
             Ok(requested) => hosts.extend(requested.iter().cloned()),

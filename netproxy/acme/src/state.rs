@@ -43,10 +43,8 @@ impl AcmeState {
     }
 
     pub async fn save(&self, client: &Client, directory: &str) -> Result<(), String> {
-        let (key, encoded) = (
-            key(directory),
-            STANDARD.encode(serde_json::to_vec(self).expect("plain data")),
-        );
+        let key = key(directory);
+        let encoded = STANDARD.encode(serde_json::to_vec(self).expect("plain data"));
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": key.name}, "data": {KEY: encoded}});
         let applied = client
             .apply(&SECRETS, (NAMESPACE, &key.name), "kontiki-acme", &secret)

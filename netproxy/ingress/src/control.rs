@@ -95,10 +95,8 @@ pub async fn remove(client: Client, stop: CancellationToken) {
             tokio::time::sleep(RETRY).await;
         }
     }
-    let (recorder, mut pause) = (
-        EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop),
-        RETRY,
-    );
+    let recorder = EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop);
+    let mut pause = RETRY;
     while let Err(error) = withdrawal::withdraw_all(&client, &recorder).await {
         tracing::warn!(%error, "failed to remove the addresses of Ingresses and Gateways, retrying");
         tokio::time::sleep(pause).await;
@@ -108,7 +106,8 @@ pub async fn remove(client: Client, stop: CancellationToken) {
 
 /// The chart of Traefik refuses to install while another class has the name of its own, which the setting `k3s-classes` gives us.
 async fn remove_class_of_k3s(client: &Client) -> Result<(), kube::Error> {
-    let (resource, name) = (PlanInputKind::IngressClass.resource(), ingresses::TRAEFIK);
+    let resource = PlanInputKind::IngressClass.resource();
+    let name = ingresses::TRAEFIK;
     match client.get::<UntypedObject>(&resource, "", name).await {
         Ok(class) if class.spec["controller"] == plan::CONTROLLER => {
             write::delete(client, &resource, name).await
@@ -190,7 +189,8 @@ async fn run(client: Client, stop: CancellationToken) {
     let undefined = PlanInputKind::OPTIONAL
         .map(|kind| (kind, AtomicBool::new(false)))
         .into();
-    let (planner, turns) = (Arc::new(IngressPlanner::new(&queue)), FairSemaphore::new(1, 1));
+    let planner = Arc::new(IngressPlanner::new(&queue));
+    let turns = FairSemaphore::new(1, 1);
     let controller = Arc::new(IngressController {
         client: client.clone(),
         recorder,
@@ -201,7 +201,8 @@ async fn run(client: Client, stop: CancellationToken) {
     let follow = |kind: PlanInputKind| {
         controller.planner.caches[&kind].follow(client.clone(), kind.source(), stop.clone())
     };
-    let (shared, follow) = (&*controller, &follow);
+    let shared = &*controller;
+    let follow = &follow;
     let follow_optional = |kind: PlanInputKind| async move {
         shared.until_defined(kind).await;
         let authorities = async {
@@ -249,7 +250,8 @@ struct IngressController {
 
 impl IngressController {
     async fn until_defined(&self, kind: PlanInputKind) {
-        let (resource, mut caches) = (kind.resource(), CacheGroup::new(self.client.clone()));
+        let resource = kind.resource();
+        let mut caches = CacheGroup::new(self.client.clone());
         let name = format!("metadata.name={}.{GATEWAY_GROUP}", resource.plural);
         let definitions =
             caches.follow::<UntypedObject>(WatchSource::metadata(&DEFINITIONS).fields(&name), |_| true);
@@ -330,7 +332,8 @@ impl IngressController {
             .filter_map(is_filled)
             .chain(undefined)
             .collect();
-        let (planner, queued) = (self.planner.clone(), queued.clone());
+        let planner = self.planner.clone();
+        let queued = queued.clone();
         let planning = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             planner.plan(&queued, &filled)
@@ -369,7 +372,8 @@ impl Reconcile for IngressController {
         if !is_complete {
             return Ok(Action::Retry);
         }
-        let (source, resource) = (queued.name.clone(), kind.resource());
+        let source = queued.name.clone();
+        let resource = kind.resource();
         let [object, entrance, config] = present
             .each_ref()
             .map(|found| found.as_deref().map(std::ops::Deref::deref));

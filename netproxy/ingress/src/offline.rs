@@ -124,10 +124,8 @@ impl OfflineIngress {
     /// budget has none.
     pub fn backend(&self, host: &str, path: &str) -> Option<String> {
         let (request, ()) = http::Request::get(path).body(()).ok()?.into_parts();
-        let (address, mut budget) = (
-            (INGRESS.to_owned(), 80),
-            MatchBudget::new(POOLED_MAX.0, POOLED_MAX.1),
-        );
+        let address = (INGRESS.to_owned(), 80);
+        let mut budget = MatchBudget::new(POOLED_MAX.0, POOLED_MAX.1);
         let found = self.table.with_hosts(&address, host, |hosts| {
             table::select(hosts, path, &request, &mut budget)
         });

@@ -84,10 +84,8 @@ pub fn serve(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (proxy, mut serving) = (
-            Arc::new(IngressProxy::new(Arc::default(), options.logs_requests)),
-            ProxyTasks::default(),
-        );
+        let proxy = Arc::new(IngressProxy::new(Arc::default(), options.logs_requests));
+        let mut serving = ProxyTasks::default();
         stop.run_until_cancelled(run(client, options, &proxy, &mut serving))
             .await;
         proxy.drain.run(serving.listeners, drain::DRAIN_MAX).await;
@@ -107,7 +105,9 @@ async fn run(
     // Before the first entrance, nodes may not read configurations.
     caches.changed().await;
     let workers = serving.workers.insert(start_workers().await);
-    let (counted, configured, located) = (proxy.clone(), proxy.clone(), proxy.clone());
+    let counted = proxy.clone();
+    let configured = proxy.clone();
+    let located = proxy.clone();
     options
         .metrics
         .include(Box::new(move |out| counted.counts.write(out)));
@@ -132,7 +132,8 @@ async fn run(
     caches.listed().await;
     loader.catch_up(&proxy.table).await;
     let _loading = AbortOnDropHandle::new(tokio::spawn(loader.run(proxy.table.clone())));
-    let (open, mut sweeps) = (&mut serving.listeners, tokio::time::interval(pool::SWEEP));
+    let open = &mut serving.listeners;
+    let mut sweeps = tokio::time::interval(pool::SWEEP);
     loop {
         let wanted: BTreeSet<(u16, ListenerAddress)> = entrances
             .all()
@@ -142,10 +143,8 @@ async fn run(
         // A task that has ended with a panic starts again.
         open.retain(|address, task| wanted.contains(address) && !task.is_finished());
         for (node_port, address) in wanted {
-            let (shared, entry) = (
-                (proxy.clone(), workers.clone()),
-                open.entry((node_port, address.clone())),
-            );
+            let shared = (proxy.clone(), workers.clone());
+            let entry = open.entry((node_port, address.clone()));
             let ranges = options.node_ports.clone();
             let serving =
                 async move { accept::serve(open_port(node_port).await, ranges, shared, address).await };

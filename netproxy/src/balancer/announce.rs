@@ -110,11 +110,10 @@ impl Announcer<'_> {
         caches.listed().await;
         let mut ticks = tokio::time::interval(HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut is_stale, mut packet) = (true, [0; 1]);
-        let (family, mut table) = (
-            IpFamily::of(self.own),
-            TableMonitor::of(TABLE, IpFamily::of(self.own)),
-        );
+        let mut is_stale = true;
+        let mut packet = [0; 1];
+        let family = IpFamily::of(self.own);
+        let mut table = TableMonitor::of(TABLE, IpFamily::of(self.own));
         loop {
             tokio::select! {
                 () = caches.changed() => is_stale = true,
@@ -146,10 +145,8 @@ impl Announcer<'_> {
         exposed: &BTreeMap<ServiceId, ServiceExposure>,
         nodes: &[Arc<Node>],
     ) -> io::Result<String> {
-        let (mut former, heard) = (
-            std::mem::take(&mut self.candidacies),
-            std::mem::take(&mut self.heard),
-        );
+        let mut former = std::mem::take(&mut self.candidacies);
+        let heard = std::mem::take(&mut self.heard);
         let before: BTreeSet<IpAddr> = former.keys().copied().collect();
         self.successors.clear();
         // Services that share an address have their backends on the same nodes. The last one counts, in all versions.

@@ -54,7 +54,8 @@ pub async fn withdraw(client: Client) {
             let Some(patch) = withdrawal(service) else {
                 continue;
             };
-            let (key, addresses) = (service.metadata.key(), Vec::from_iter(plan::present(service)));
+            let key = service.metadata.key();
+            let addresses = Vec::from_iter(plan::present(service));
             tracing::info!(service = %key, ?addresses, "the built-in load balancer is disabled and leaves a Service");
             is_done &= write(&client, &key, &patch).await.is_some();
         }
@@ -84,17 +85,16 @@ async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
     caches.changed().await;
     let settings = caches.follow::<UntypedObject>(views::settings("load-balancer"), |_| true);
     let of_cluster = caches.follow::<UntypedObject>(views::settings("kontiki-settings"), |_| true);
-    let (nodes, owners) = (
-        caches.follow(WatchSource::all(&NODES), Node::matters),
-        services.clone(),
-    );
+    let nodes = caches.follow(WatchSource::all(&NODES), Node::matters);
+    let owners = services.clone();
     let slices = caches.follow::<EndpointSlice>(WatchSource::all(&SLICES), move |change| {
         owners
             .get(&change.latest().service())
             .is_some_and(|service| service.spec["externalTrafficPolicy"] == "Local")
     });
     caches.listed().await;
-    let (mut ours, mut contests) = (BTreeSet::new(), AddressContests::default());
+    let mut ours = BTreeSet::new();
+    let mut contests = AddressContests::default();
     let mut survey = PoolSurvey::default();
     loop {
         let all = services.all();
@@ -106,7 +106,8 @@ async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
         let plan = |occupied: &_| outcomes(&all, &reserved, occupied, &settings, &nodes, &slices);
         let mut outcomes = survey.settle(assigned(&all), plan).await;
         contests.refuse(&all, &mut outcomes, Instant::now());
-        let (mut written, mut has_failed) = (0, false);
+        let mut written = 0;
+        let mut has_failed = false;
         let current = all
             .iter()
             .filter(|service| plan::is_ours(service))
@@ -130,10 +131,8 @@ async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
                 continue;
             };
             let position = write(&client, &key, &patch).await;
-            (written, has_failed) = (
-                written.max(position.unwrap_or(0)),
-                has_failed || position.is_none(),
-            );
+            written = written.max(position.unwrap_or(0));
+            has_failed = has_failed || position.is_none();
             if let Some((reason, message)) = position.and_then(|_| warning(service, outcome)) {
                 recorder.event(
                     ObjectReference::new(&SERVICES, &service.metadata),

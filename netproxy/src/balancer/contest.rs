@@ -39,7 +39,8 @@ impl AddressContests {
             let was_served = plan::own_condition(service).is_some_and(|own| own["status"] == "True");
             if was_served && plan::present(service).next().is_none() {
                 let (count, last) = self.0.entry(service.metadata.key()).or_insert((0, now));
-                (*count, *last) = (count.saturating_add(1), now);
+                *count = count.saturating_add(1);
+                *last = now;
             }
             let removals = self.0.get(&service.metadata.key());
             if removals.is_some_and(|(count, last)| *count >= REMOVALS_MAX && now < *last + PAUSE) {
@@ -69,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_service_that_loses_its_address_three_times_gets_none_for_a_while() {
-        let (mut contests, start) = (AddressContests::default(), Instant::now());
+        let mut contests = AddressContests::default();
+        let start = Instant::now();
         let mut is_served = |condition: &str, seconds: u64| {
             let status = json!({"conditions": [{"type": BALANCER_CONDITION, "status": condition}]});
             let service = Arc::new(UntypedObject {

@@ -57,6 +57,7 @@ fn range(text: &str) -> Option<RangeInclusive<IpAddr>> {
         return Some(IpRange::around(range.first(), range.bits()).first()..=range.last());
     }
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last): (IpAddr, IpAddr) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    let first: IpAddr = first.trim().parse().ok()?;
+    let last: IpAddr = last.trim().parse().ok()?;
     (first.is_ipv4() == last.is_ipv4() && first <= last).then_some(first..=last)
 }

@@ -16,7 +16,8 @@ const KEYS: [&str; 2] = [
 
 /// Returns why a Service cannot join another one at its address.
 pub fn obstacle(service: &UntypedObject, holder: &UntypedObject, address: IpAddr) -> Option<&'static str> {
-    let (both, namespace) = ([service, holder], &service.metadata.namespace);
+    let both = [service, holder];
+    let namespace = &service.metadata.namespace;
     // The Services in the namespace of the ingress proxy belong to the Gateways of all namespaces.
     if *namespace != holder.metadata.namespace || namespace == INGRESS_NAMESPACE {
         return Some("only the Services of one namespace can share an address, and Gateways cannot");

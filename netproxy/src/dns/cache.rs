@@ -36,10 +36,8 @@ struct CachedReply {
 }
 
 fn key(query: &Message) -> Option<ReplyKey> {
-    let (asked, wants_signatures) = (
-        query.queries.first()?,
-        query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
-    );
+    let asked = query.queries.first()?;
+    let wants_signatures = query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
     Some((
         asked.name.clone(),
         asked.query_type,
@@ -71,8 +69,9 @@ impl DnsCache {
         let mut reply = super::message::failure(query, stored.metadata.response_code);
         reply.metadata.authentic_data =
             stored.metadata.authentic_data && (query.metadata.authentic_data || key.2[0]);
-        (reply.answers, reply.authorities, reply.additionals) =
-            (stored.answers, stored.authorities, stored.additionals);
+        reply.answers = stored.answers;
+        reply.authorities = stored.authorities;
+        reply.additionals = stored.additionals;
         for record in reply
             .answers
             .iter_mut()
@@ -114,9 +113,11 @@ impl DnsCache {
             .is_none_or(|began| began.elapsed().as_secs() >= TTL_MAX.into())
         {
             self.generations[1] = std::mem::take(&mut self.generations[0]);
-            (self.began, self.added) = (Some(Instant::now()), HashMap::new());
+            self.began = Some(Instant::now());
+            self.added = HashMap::new();
         }
-        let (key, newer) = (key(query)?, &mut self.generations[0]);
+        let key = key(query)?;
+        let newer = &mut self.generations[0];
         if !newer.contains_key(&key) {
             let added = self.added.get(&client).copied().unwrap_or(0);
             if added >= ENTRIES_MAX - newer.len() {

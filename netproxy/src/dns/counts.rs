@@ -135,10 +135,8 @@ impl DnsMetrics {
         let name = "coredns_dns_request_duration_seconds";
         out.family(name, "histogram", "Time to answer a query.");
         self.durations.write(name, SERVER, out);
-        let (hits, misses) = (
-            self.hits.iter().map(|hits| hits.load(Relaxed)).sum::<u64>(),
-            self.misses.load(Relaxed),
-        );
+        let hits = self.hits.iter().map(|hits| hits.load(Relaxed)).sum::<u64>();
+        let misses = self.misses.load(Relaxed);
         for (name, kind, help, value) in [
             (
                 "coredns_cache_requests_total",

@@ -48,9 +48,11 @@ impl CustomCorefile {
 
     /// Reads the data of the ConfigMap. Names in `domain`, that of the cluster, are always answered by the cluster.
     pub fn parse(data: &BTreeMap<String, String>, domain: &str) -> Self {
-        let (mut custom, domain) = (Self::default(), name(domain).unwrap_or_default());
+        let mut custom = Self::default();
+        let domain = name(domain).unwrap_or_default();
         for (key, text) in data {
-            let (is_server, lines) = (key.ends_with(".server"), lines(text));
+            let is_server = key.ends_with(".server");
+            let lines = lines(text);
             let Some(directives) = directives(&lines).filter(|_| is_server || key.ends_with(".override"))
             else {
                 custom.unused.push(format!(
@@ -182,7 +184,8 @@ fn lines(text: &str) -> Vec<Vec<&str>> {
 
 /// `None` if the braces are not balanced.
 fn directives<'a>(lines: &[Vec<&'a str>]) -> Option<Vec<Directive<'a>>> {
-    let (mut found, mut depth) = (Vec::<Directive<'a>>::new(), 0usize);
+    let mut found = Vec::<Directive<'a>>::new();
+    let mut depth = 0usize;
     for line in lines {
         let before = depth;
         depth = match line[0] {

@@ -98,11 +98,9 @@ impl DnsForwarder {
     pub async fn ask(&self, servers: &[SocketAddr], query: &[u8], datagram: bool) -> Option<Vec<u8>> {
         // All pods share the cache, so a client must not know the id that a forged reply would need.
         let id = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0).to_ne_bytes();
-        let (sent, servers, began) = (
-            [&id[..2], &query[2..]].concat(),
-            self.ordered(servers),
-            Instant::now(),
-        );
+        let sent = [&id[..2], &query[2..]].concat();
+        let servers = self.ordered(servers);
+        let began = Instant::now();
         for (attempt, server) in servers.iter().chain(&servers).enumerate() {
             if attempt >= servers.len() && began.elapsed() >= REPEATS_MAX {
                 break;
@@ -118,7 +116,8 @@ impl DnsForwarder {
     }
 
     fn ordered(&self, servers: &[SocketAddr]) -> Vec<SocketAddr> {
-        let (mut servers, mut failures) = (servers.to_vec(), self.failures());
+        let mut servers = servers.to_vec();
+        let mut failures = self.failures();
         failures.retain(|_, failed| failed.elapsed() < AVOIDED_FOR);
         servers.sort_by_key(|server| failures.contains_key(server));
         servers

@@ -233,13 +233,15 @@ fn fitting(mut reply: Message, bytes_max: usize) -> Option<Vec<u8>> {
     reply.authorities.clear();
     let answers = std::mem::take(&mut reply.answers);
     let mut best = reply.to_vec().ok()?;
-    let (mut fits, mut exceeds) = (0, answers.len() + 1);
+    let mut fits = 0;
+    let mut exceeds = answers.len() + 1;
     while exceeds - fits > 1 {
         let middle = fits.midpoint(exceeds);
         reply.answers = answers[..middle].to_vec();
         let bytes = reply.to_vec().ok()?;
         if bytes.len() <= bytes_max {
-            (fits, best) = (middle, bytes);
+            fits = middle;
+            best = bytes;
         } else {
             exceeds = middle;
         }

@@ -311,10 +311,8 @@ pub async fn serve(
     sockets: DnsSockets,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let (udp, tcp) = (
-        Arc::new(UdpSocket::from_std(sockets.udp)?),
-        TcpListener::from_std(sockets.tcp)?,
-    );
+    let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
+    let tcp = TcpListener::from_std(sockets.tcp)?;
     let datagrams = serve_udp(resolver.clone(), udp);
     let streams = serve_tcp(resolver, tcp);
     tokio::select! {
@@ -342,7 +340,8 @@ pub fn system_resolvers(own: IpAddr) -> Vec<SocketAddr> {
 }
 
 async fn serve_udp(resolver: Arc<DnsResolver>, socket: Arc<UdpSocket>) {
-    let (mut packet, mut backlog) = (vec![0; PACKET_MAX], QueryBacklog::default());
+    let mut packet = vec![0; PACKET_MAX];
+    let mut backlog = QueryBacklog::default();
     loop {
         for _ in 0..RECEIVED_MAX {
             let Ok((length, from)) = socket.try_recv_from(&mut packet) else {
@@ -356,7 +355,8 @@ async fn serve_udp(resolver: Arc<DnsResolver>, socket: Arc<UdpSocket>) {
             }
             continue;
         };
-        let (resolver, began) = (resolver.clone(), Instant::now());
+        let resolver = resolver.clone();
+        let began = Instant::now();
         let mut replying = Box::pin(async move { resolver.reply(&query, from.ip(), true).await });
         // Only a query that waits for another resolver gets a task. If a reply cannot be sent, the client repeats its query.
         match (&mut replying).now_or_never() {
@@ -381,7 +381,8 @@ async fn serve_tcp(resolver: Arc<DnsResolver>, listener: TcpListener) {
         let Some(connection) = connections.admit(from.ip()) else {
             continue;
         };
-        let (resolver, socket) = (resolver.clone(), TrackedStream::new(stream, &connection));
+        let resolver = resolver.clone();
+        let socket = TrackedStream::new(stream, &connection);
         // An error ends only this connection.
         tokio::spawn(async move { serve_connection(&resolver, socket, &connection, from.ip()).await });
     }

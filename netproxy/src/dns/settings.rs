@@ -12,7 +12,8 @@ use crate::views::{self, CacheGroup, NAMESPACES, UntypedObject};
 
 /// Runs until it is dropped. `domain` is that of the cluster.
 pub async fn follow_settings(client: Client, resolver: Arc<DnsResolver>, domain: &str) {
-    let (mut caches, named) = (CacheGroup::new(client), resolver.clone());
+    let mut caches = CacheGroup::new(client);
+    let named = resolver.clone();
     caches.follow::<UntypedObject>(WatchSource::metadata(&NAMESPACES), move |change| {
         named.update(|zone| zone.set_namespace(&change.latest().metadata.name, change.new.is_some()));
         false

@@ -380,7 +380,8 @@ impl DnsZone {
                 },
             );
         // Each list of ports is searched once, however many endpoints share it.
-        let (mut searched, mut found): (&[_], _) = (&[], None);
+        let mut searched: &[_] = &[];
+        let mut found = None;
         own.chain(endpoints).filter_map(move |target| {
             let Some((name, protocol)) = wanted else {
                 return Some(target);
@@ -470,7 +471,8 @@ fn services<'a>(service: &str, targets: impl Iterator<Item = ServiceAddress<'a>>
             .iter()
             .map(move |port| (target.hostname, port.2, target.address))
     });
-    let (mut addresses, mut count) = (BTreeMap::<_, BTreeSet<IpAddr>>::new(), 0);
+    let mut addresses = BTreeMap::<_, BTreeSet<IpAddr>>::new();
+    let mut count = 0;
     for (hostname, port, address) in sockets.take(RECORDS_MAX) {
         addresses.entry((hostname, port)).or_default().insert(address);
         count += 1;

@@ -89,7 +89,8 @@ impl PodBridge {
             .collect();
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let links = links(&mut route)?;
-        let (bridge, mut is_repaired) = (links.iter().find(|link| link.name == DEVICE), false);
+        let bridge = links.iter().find(|link| link.name == DEVICE);
+        let mut is_repaired = false;
         let present = bridge
             .map(|bridge| addresses::list_of(bridge.device))
             .transpose()?

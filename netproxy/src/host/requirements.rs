@@ -160,7 +160,8 @@ impl NetworkRequirements {
 }
 
 fn sample(pods: IpRange) -> String {
-    let (ip, backend) = (syntax(pods.family()).ip, pods.last());
+    let ip = syntax(pods.family()).ip;
+    let backend = pods.last();
     format!(
         "table {ip} kontiki-sample {{
   chain input {{

@@ -24,7 +24,9 @@ pub(super) fn opening(listed: &str, pods: &IpRange, hosts: Option<&BTreeSet<IpAd
         .into_iter()
         .filter(|(chain, own)| refuses(listed, chain, own))
     {
-        let (jump, present, wanted) = (format!("-j {own}"), rules(listed, chain), accepted(chain, pods));
+        let jump = format!("-j {own}");
+        let present = rules(listed, chain);
+        let wanted = accepted(chain, pods);
         let others: Vec<&str> = present.iter().copied().filter(|rule| *rule != jump).collect();
         let place = others
             .iter()
@@ -86,7 +88,8 @@ pub(super) fn is_of_firewalld(listed: &str) -> bool {
 
 /// Whether a chain refuses the remaining packets, or did so when it got its jump.
 fn refuses(listed: &str, chain: &str, own: &str) -> bool {
-    let (policy, jump) = (format!("-P {chain} DROP"), format!("-j {own}"));
+    let policy = format!("-P {chain} DROP");
+    let jump = format!("-j {own}");
     listed.lines().any(|line| line == policy)
         || rules(listed, chain)
             .iter()
@@ -170,7 +173,8 @@ mod tests {
 
     #[test]
     fn the_jump_follows_all_rules_that_select_packets() {
-        let (ssh, own) = ("-p tcp -m tcp --dport 22 -j DROP", "-j KONTIKI-INPUT");
+        let ssh = "-p tcp -m tcp --dport 22 -j DROP";
+        let own = "-j KONTIKI-INPUT";
         check("ACCEPT", &[ssh], None);
         check("DROP", &[ssh], Some(2));
         check("DROP", &[ssh, own], None);

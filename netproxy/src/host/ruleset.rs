@@ -62,7 +62,8 @@ impl NftablesFirewall {
         {
             return Ok(*is_closed);
         }
-        let (family, table) = (self.family, self.table);
+        let family = self.family;
+        let table = self.table;
         let fault = |error: io::Error| {
             let fix = "accept packets from and to the range of pods in its chains for input and forward";
             HostFault::new(
@@ -157,7 +158,9 @@ async fn list(family: &str, table: &str) -> io::Result<String> {
 }
 
 fn chains(listed: &str) -> Vec<Chain<'_>> {
-    let (mut chains, mut table, mut current) = (Vec::new(), "", None::<Chain<'_>>);
+    let mut chains = Vec::new();
+    let mut table = "";
+    let mut current = None::<Chain<'_>>;
     for line in listed.lines().map(str::trim) {
         let (text, handle) = line.rsplit_once(" # handle ").unwrap_or((line, ""));
         let opens = |keyword: &str| text.strip_prefix(keyword)?.strip_suffix(" {");
@@ -177,10 +180,8 @@ fn chains(listed: &str) -> Vec<Chain<'_>> {
             );
         } else if let Some(chain) = &mut current {
             if let Some(rest) = text.strip_prefix("type filter hook ") {
-                (chain.hook, chain.drops) = (
-                    rest.split(' ').next().unwrap_or_default(),
-                    rest.contains("policy drop"),
-                );
+                chain.hook = rest.split(' ').next().unwrap_or_default();
+                chain.drops = rest.contains("policy drop");
             } else if !handle.is_empty() {
                 chain.rules.push((text, handle));
             }
@@ -216,7 +217,8 @@ impl Chain<'_> {
     }
 
     fn accepted(&self, allowed: &AllowedSources) -> Vec<String> {
-        let (family, mut matches) = (self.table.split(' ').next().unwrap_or_default(), Vec::new());
+        let family = self.table.split(' ').next().unwrap_or_default();
+        let mut matches = Vec::new();
         for pods in allowed
             .pods
             .iter()
@@ -250,13 +252,11 @@ impl Chain<'_> {
 
     /// The commands that let the packets of the cluster pass; none if they do.
     fn opening(&self, allowed: &AllowedSources) -> String {
-        let (
-            Self {
-                table, name, rules, ..
-            },
-            wanted,
-            mut hash,
-        ) = (self, self.accepted(allowed), DefaultHasher::new());
+        let Self {
+            table, name, rules, ..
+        } = self;
+        let wanted = self.accepted(allowed);
+        let mut hash = DefaultHasher::new();
         wanted.hash(&mut hash);
         let comment = format!("{COMMENT}{:08x}\"", hash.finish() >> 32);
         let place = rules
@@ -267,10 +267,8 @@ impl Chain<'_> {
             .iter()
             .rev()
             .take_while(|(rule, _)| rule.contains(COMMENT));
-        let (all, right) = (
-            last.clone().count(),
-            last.filter(|(rule, _)| rule.ends_with(&comment)).count(),
-        );
+        let all = last.clone().count();
+        let right = last.filter(|(rule, _)| rule.ends_with(&comment)).count();
         // While the hosts are unknown, the rules for those of the last run stay.
         if right == wanted.len() || (allowed.hosts.is_none() && all > wanted.len()) {
             return String::new();

@@ -172,11 +172,9 @@ mod tests {
 
     #[test]
     fn a_fault_keeps_a_node_from_becoming_ready_and_ends_its_readiness_if_it_lasts() {
-        let (records, now, fault) = (
-            folder("new"),
-            Instant::now(),
-            [HostFault::new("no\nnft", "install it")],
-        );
+        let records = folder("new");
+        let now = Instant::now();
+        let fault = [HostFault::new("no\nnft", "install it")];
         let verdict = NetworkReadiness::new(records.clone());
         assert_eq!(
             permits(&verdict),
@@ -208,7 +206,8 @@ mod tests {
     /// Each word is one attempt of the routes, ten seconds after the one before: `x` fails, `o` succeeds, and `-` is a pause.
     /// Returns [`permits`] after the last one.
     fn after(attempts: &str) -> [bool; 2] {
-        let (records, mut now) = (folder("attempts"), Instant::now());
+        let records = folder("attempts");
+        let mut now = Instant::now();
         let verdict = NetworkReadiness::new(records.clone());
         verdict.report(&[], now);
         for attempt in attempts.split(' ') {
@@ -247,11 +246,9 @@ mod tests {
 
     #[test]
     fn an_upgraded_node_stays_ready_with_the_faults_that_it_had() {
-        let (records, now, fault) = (
-            folder("old"),
-            Instant::now(),
-            [HostFault::new("no nft", "install it")],
-        );
+        let records = folder("old");
+        let now = Instant::now();
+        let fault = [HostFault::new("no nft", "install it")];
         std::fs::create_dir_all(&records).expect("creates");
         for _start in 0..2 {
             let verdict = NetworkReadiness::new(records.clone());

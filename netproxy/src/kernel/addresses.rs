@@ -385,7 +385,8 @@ mod tests {
 
     #[test]
     fn the_renewal_of_an_address_is_no_change() {
-        let (card, dummy) = (DeviceIndex(2), DeviceIndex(7));
+        let card = DeviceIndex(2);
+        let dummy = DeviceIndex(7);
         let mut filter = AddressFilter {
             ignored: Some(dummy),
             known: BTreeSet::new(),

@@ -34,7 +34,8 @@ impl Nft {
 
     /// Returns commands that put the clients with an affinity back into those sets of `objects` that the kernel has now.
     pub(crate) async fn affinities(self, family: IpFamily, objects: &TableObjects) -> io::Result<String> {
-        let (ip, mut script) = (syntax(family).ip, String::new());
+        let ip = syntax(family).ip;
+        let mut script = String::new();
         if objects.sets.is_empty() {
             return Ok(script);
         }
@@ -50,7 +51,10 @@ impl Nft {
             let name = set["name"]
                 .as_str()
                 .filter(|name| set["table"] == TABLE && objects.sets.contains_key(*name));
-            let (Some(name), Some(entries)) = (name, set["elem"].as_array()) else {
+            let Some(name) = name else {
+                continue;
+            };
+            let Some(entries) = set["elem"].as_array() else {
                 continue;
             };
             for entry in entries {

@@ -109,23 +109,27 @@ mod tests {
     /// The model sorts all objects after each change. The caller's view follows only the returned names.
     #[test]
     fn the_smallest_objects_are_served_in_any_order_of_changes() {
-        let (mut budgets, mut weights, mut view) =
-            (NamespaceBudgets::default(), BTreeMap::new(), BTreeSet::new());
-        let (mut seed, mut most_left_out) = (1_usize, 0);
+        let mut budgets = NamespaceBudgets::default();
+        let mut weights = BTreeMap::new();
+        let mut view = BTreeSet::new();
+        let mut seed = 1_usize;
+        let mut most_left_out = 0;
         let mut random = |bound: usize| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (seed >> 33) % bound
         };
         budgets.set("other", "0", Some(WEIGHT_MAX));
         for _ in 0..5000 {
-            let (name, weight) = (random(20).to_string(), (random(4) > 0).then(|| 1 << random(21)));
+            let name = random(20).to_string();
+            let weight = (random(4) > 0).then(|| 1 << random(21));
             weights.remove(&name);
             weights.extend(weight.map(|weight: usize| (name.clone(), weight.min(WEIGHT_MAX / 2))));
             for name in budgets.set("a", &name, weight) {
                 view.remove(&name);
                 view.extend(budgets.is_left_out("a", &name).then_some(name));
             }
-            let (sorted, mut total) = (BTreeSet::from_iter(weights.iter().map(|(a, b)| (b, a))), 0);
+            let sorted = BTreeSet::from_iter(weights.iter().map(|(a, b)| (b, a)));
+            let mut total = 0;
             let beyond = sorted.into_iter().skip_while(|(weight, _)| {
                 total += **weight;
                 total <= WEIGHT_MAX

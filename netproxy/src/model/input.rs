@@ -243,7 +243,10 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
     };
 
     for port in ports {
-        let (Some(protocol), Some(number)) = (protocol(port.protocol.as_deref()), port.port) else {
+        let Some(protocol) = protocol(port.protocol.as_deref()) else {
+            continue;
+        };
+        let Some(number) = port.port else {
             continue;
         };
         let Ok(number) = u16::try_from(number) else {

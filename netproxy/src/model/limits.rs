@@ -40,7 +40,8 @@ pub(super) fn limit_addresses(service: &mut Service) -> bool {
     } else {
         room.min(SOCKETS_MAX / ports / ranges)
     };
-    let (mut seen, mut kept) = (BTreeSet::<IpAddr>::new(), BTreeSet::new());
+    let mut seen = BTreeSet::<IpAddr>::new();
+    let mut kept = BTreeSet::new();
     for (addresses, room) in [(&service.balancer, guarded), (&service.external, room)] {
         for address in addresses {
             if seen.insert(*address) && kept.len() < room {
@@ -75,10 +76,8 @@ pub(super) fn affinity(service: &Service) -> Option<Duration> {
 
 /// What a Service counts in the budget of its namespace. `backends` is the sum over its ports.
 pub(super) fn weight(service: &Service, backends: usize) -> usize {
-    let (ports, addresses) = (
-        service.ports.len(),
-        service.cluster.len() + service.external.len(),
-    );
+    let ports = service.ports.len();
+    let addresses = service.cluster.len() + service.external.len();
     let backends = backends.min(ports * backends_max(service));
     let sets = if affinity(service).is_some() { backends } else { 0 };
     addresses * (backends + ports) + sets * AFFINITY_WEIGHT + ports * service.source_ranges.len()
@@ -157,11 +156,9 @@ mod tests {
             namespace: "a".into(),
             name: "web".into(),
         };
-        let (cluster, external, ports) = (
-            addresses(0, 1),
-            addresses(1, external),
-            (1..=ports).map(port).collect(),
-        );
+        let cluster = addresses(0, 1);
+        let external = addresses(1, external);
+        let ports = (1..=ports).map(port).collect();
         Service {
             id,
             cluster,
@@ -228,7 +225,8 @@ mod tests {
         let mut first = 0;
         let mut add = |state: &mut ServiceModel, id: ServiceId, pods: u32| {
             first += 1000;
-            let (cluster, external) = (addresses(first, 1), addresses(first + 1, 499));
+            let cluster = addresses(first, 1);
+            let external = addresses(first + 1, 499);
             state.set_service(
                 id.clone(),
                 Some(Service {
@@ -243,7 +241,8 @@ mod tests {
                 ..slice(&endpoints(1, pods)).unwrap()
             })
         };
-        let (large, other) = (id("a", "large"), id("b", "large"));
+        let large = id("a", "large");
+        let other = id("b", "large");
         for (id, pods) in [
             (large.clone(), 900),
             (other.clone(), 900),

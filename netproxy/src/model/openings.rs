@@ -158,10 +158,8 @@ mod tests {
     /// The node has 10.0.0.5 and fd00::5, and its host also 192.0.2.5. The result is `SHOWN@SERVED` for each family.
     #[track_caller]
     fn check(open: &str, external: &str, expected: &str) {
-        let (node, host) = (
-            addresses("10.0.0.5 fd00::5"),
-            addresses("192.0.2.5 10.0.0.5 fd00::5"),
-        );
+        let node = addresses("10.0.0.5 fd00::5");
+        let host = addresses("192.0.2.5 10.0.0.5 fd00::5");
         let chosen = NodeExposure::new(ranges(open), &node, &addresses(external), &host).balancers;
         let shown =
             chosen.map(|all| Vec::from_iter(all.iter().map(|one| format!("{}@{}", one.shown, one.served))));

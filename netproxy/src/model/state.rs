@@ -247,7 +247,8 @@ impl ServiceModel {
         let Some(service) = self.services.get(id) else {
             return Vec::from_iter(self.left_out.contains_key(id).then(|| LEFT_OUT.to_owned()));
         };
-        let (addresses, backends) = (service.external.len(), backends_max(service));
+        let addresses = service.external.len();
+        let backends = backends_max(service);
         let addresses = self.shortened.contains(id).then(|| {
             format!(
                 "only {addresses} external addresses are served; use fewer addresses, ports or source ranges"

@@ -115,7 +115,8 @@ fn chain_of(policy: &NetworkPolicy, number: u64, direction: &str) -> String {
 
 /// Compiles a pod that these policies select. It can always reach itself through a Service.
 pub fn pod(address: IpAddr, policies: &[(&NetworkPolicy, u64)]) -> TableObjects {
-    let (ip, mut objects) = (syntax(IpFamily::of(address)).ip, TableObjects::default());
+    let ip = syntax(IpFamily::of(address)).ip;
+    let mut objects = TableObjects::default();
     for (direction, peer) in DIRECTIONS {
         let isolating = policies
             .iter()
@@ -144,8 +145,10 @@ pub fn policy(
     ingress_namespace: Option<&Labels>,
     set_of: &mut dyn FnMut(PeerGroup) -> String,
 ) -> TableObjects {
-    let (ip, mut objects) = (syntax(family).ip, TableObjects::default());
-    let (mut groups, mut is_cut) = (BTreeSet::new(), false);
+    let ip = syntax(family).ip;
+    let mut objects = TableObjects::default();
+    let mut groups = BTreeSet::new();
+    let mut is_cut = false;
     let mut set_of = |group: PeerGroup| {
         let fits = groups.len() < GROUPS_MAX || groups.contains(&group);
         is_cut |= !fits;
@@ -156,11 +159,9 @@ pub fn policy(
         let Some(rules) = rules_of(policy, direction) else {
             continue;
         };
-        let (chain, field, mut compiled) = (
-            chain_of(policy, number, direction),
-            format!("{ip} {field}"),
-            Vec::new(),
-        );
+        let chain = chain_of(policy, number, direction);
+        let field = format!("{ip} {field}");
+        let mut compiled = Vec::new();
         for (index, rule) in rules.iter().enumerate() {
             let allowed: Vec<String> = rule
                 .ports
@@ -223,14 +224,12 @@ fn block(block: &Value, family: IpFamily, field: &str) -> Option<String> {
     // The ranges in a set must not overlap.
     except.sort();
     except.dedup_by(|next, kept| kept.contains(next.first()));
-    let (within, except) = (
-        range(&block["cidr"])?,
-        except
-            .iter()
-            .map(IpRange::to_string)
-            .collect::<Vec<_>>()
-            .join(", "),
-    );
+    let within = range(&block["cidr"])?;
+    let except = except
+        .iter()
+        .map(IpRange::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
     Some(if except.is_empty() {
         format!("{field} {within}")
     } else {
@@ -269,7 +268,8 @@ mod tests {
         let rules = json!([{"from": peers}, {"from": [peer(GROUPS_MAX)]}, {"ports": [{"port": "web"}]}]);
         let large =
             json!({"metadata": {"name": "p"}, "spec": {"policyTypes": ["Ingress"], "ingress": rules}});
-        let (large, mut groups) = (json_tree::from_value(large).expect("a policy"), BTreeSet::new());
+        let large = json_tree::from_value(large).expect("a policy");
+        let mut groups = BTreeSet::new();
         let objects = policy(&large, 1, IpFamily::V4, None, &mut |group| {
             groups.insert(group);
             "set".to_owned()

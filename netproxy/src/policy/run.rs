@@ -131,13 +131,15 @@ impl Enforcer {
             old.sources == new.sources
         });
         caches.listed().await;
-        let (mut tables, mut transaction) = (NftTables::open()?, self.prepare().await);
+        let mut tables = NftTables::open()?;
+        let mut transaction = self.prepare().await;
         let mut states: Vec<PolicyState> = self
             .families
             .iter()
             .map(|family| PolicyState::new(&self.node, *family))
             .collect();
-        let (mut arrivals, mut position) = (Vec::<StartingPod>::new(), 0);
+        let mut arrivals = Vec::<StartingPod>::new();
+        let mut position = 0;
         let mut table = TableMonitor::of(TABLE, self.families[0]);
         while policies.cache.count() > 0 {
             // A cache reports a change a moment after its position shows it, so the position is that of the last round.

@@ -310,10 +310,8 @@ impl PolicyState {
         let objects = rules::policy(policy, *number, self.family, ingress_namespace, &mut |group| {
             let set = self.sets.entry(group.clone()).or_insert_with(|| {
                 self.last_number += 1;
-                let (name, members) = (
-                    format!("group-{}", self.last_number),
-                    self.cluster.members(&group),
-                );
+                let name = format!("group-{}", self.last_number);
+                let members = self.cluster.members(&group);
                 new.sets.insert(name.clone(), group.definition(self.family));
                 new.elements
                     .extend(members.values().map(|key| NftElement::of(name.clone(), key)));

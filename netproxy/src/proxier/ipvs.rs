@@ -211,7 +211,8 @@ impl IpvsProxier {
         }
         let mut commands = Vec::new();
         for ((service, _), frontends) in &self.node_port_services {
-            let (old, new) = (objects(frontends, &old), objects(frontends, &self.node));
+            let old = objects(frontends, &old);
+            let new = objects(frontends, &self.node);
             commands.extend(self.ledger.change(service, &old, &new));
         }
         self.execute(&commands)

@@ -157,7 +157,8 @@ mod tests {
             is_announced,
             ..Service::default()
         };
-        let (mut state, id) = (ServiceModel::default(), service.id.clone());
+        let mut state = ServiceModel::default();
+        let id = service.id.clone();
         state.addresses = vec![NODE.into()];
         state.set_service(id.clone(), Some(service));
         table_objects(&state.frontends(&id, "here"), &networks())

@@ -16,11 +16,14 @@ pub(crate) const TABLE: &str = "kontiki-masquerade";
 /// different networks, routers may drop packets with the addresses of pods.
 pub(super) fn table(pods: &[IpRange], nodes: &BTreeSet<IpAddr>) -> String {
     let mut script = String::new();
-    let (vxlan, wireguard, mark) = (overlay::DEVICE, wireguard::DEVICE, replies::MARK);
+    let vxlan = overlay::DEVICE;
+    let wireguard = wireguard::DEVICE;
+    let mark = replies::MARK;
     for range in pods {
         let family = range.family();
         let syntax = syntax(family);
-        let (ip, kind) = (syntax.ip, syntax.address);
+        let ip = syntax.ip;
+        let kind = syntax.address;
         let multicast = if family == IpFamily::V4 {
             "224.0.0.0/4"
         } else {

@@ -147,7 +147,8 @@ impl RoutingView<'_> {
             return reach;
         }
         for range in ranges {
-            let (to, prefix) = (range.first(), range.bits());
+            let to = range.first();
+            let prefix = range.bits();
             if let Some(via) = near.iter().find(|address| address.is_ipv4() == to.is_ipv4()) {
                 reach.routes.push(PodRoute {
                     to,

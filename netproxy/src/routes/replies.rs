@@ -89,7 +89,9 @@ pub(super) fn is_whole(devices: TunnelDevices, servers: &BTreeSet<IpAddr>) -> io
 
 fn set_rule(family: u8, is_wanted: bool) -> io::Result<()> {
     let mut header = [0; HEADER];
-    (header[0], header[4], header[7]) = (family, REPLIES, TO_TABLE);
+    header[0] = family;
+    header[4] = REPLIES;
+    header[7] = TO_TABLE;
     let body = NetlinkBody::new(&header)
         .number(PRIORITY, BEFORE_MAIN)
         .number(PACKET_MARK, MARK)

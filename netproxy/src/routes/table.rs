@@ -192,8 +192,11 @@ impl KernelRouteTable {
 fn request(kind: u16, flags: u16, route: &PodRoute, (table, devices): (u8, TunnelDevices)) -> NetlinkRequest {
     let family = if route.to.is_ipv4() { AF_INET } else { AF_INET6 };
     let mut header = [0; HEADER];
-    (header[0], header[1]) = (family, route.prefix);
-    (header[4], header[5], header[7]) = (table, PROTOCOL, UNICAST);
+    header[0] = family;
+    header[1] = route.prefix;
+    header[4] = table;
+    header[5] = PROTOCOL;
+    header[7] = UNICAST;
     if route.transport == PodTransport::Nowhere {
         header[7] = UNREACHABLE;
     }

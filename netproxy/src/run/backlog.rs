@@ -148,7 +148,8 @@ impl SyncBacklog {
                 change.new = rest.new;
             }
             // The next step begins with the same changes.
-            let (id, key) = (change.service.clone(), change.key);
+            let id = change.service.clone();
+            let key = change.key;
             self.put(change);
             self.waiting
                 .entry(id)

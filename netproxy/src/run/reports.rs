@@ -35,7 +35,8 @@ impl ServiceReporter {
 
     /// Reports the parts of a changed Service that no node serves.
     pub(super) fn omissions(&mut self, inputs: &ProxyInputs, id: &ServiceId) {
-        let (omissions, before) = (inputs.omissions(id), self.written.remove(id));
+        let omissions = inputs.omissions(id);
+        let before = self.written.remove(id);
         let Some(regarding) = regarding(inputs, id).filter(|_| !omissions.is_empty()) else {
             return;
         };
@@ -70,7 +71,8 @@ impl ServiceReporter {
 }
 
 fn regarding(inputs: &ProxyInputs, id: &ServiceId) -> Option<ObjectReference> {
-    let (ServiceId { namespace, name }, uid) = (id.clone(), inputs.uid(id)?.to_owned());
+    let ServiceId { namespace, name } = id.clone();
+    let uid = inputs.uid(id)?.to_owned();
     Some(ObjectReference::new(
         &SERVICES,
         &ObjectMetadata {

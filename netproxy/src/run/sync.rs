@@ -178,7 +178,8 @@ impl<P: Proxier> ServiceProxy<P> {
 
     /// Gives the kernel what `applied` says.
     async fn reset(&mut self) -> io::Result<()> {
-        let (began, all) = (Instant::now(), self.applied.all());
+        let began = Instant::now();
+        let all = self.applied.all();
         contained(self.plane.reset(&self.fixed, &all)).await?;
         self.apply_pods().await?;
         // Before the first rules, the kernel may not have connection tracking.

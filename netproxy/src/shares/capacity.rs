@@ -109,9 +109,8 @@ impl CapacityPool {
     }
 
     fn make_room(&self, measure: usize) {
-        let (limit, used) = (self.0.limits[measure].load(SeqCst), || {
-            self.0.used[measure].load(SeqCst)
-        });
+        let limit = self.0.limits[measure].load(SeqCst);
+        let used = || self.0.used[measure].load(SeqCst);
         if used() <= limit {
             return;
         }
@@ -160,7 +159,9 @@ fn in_order_of_eviction<'a>(
     holders: impl Iterator<Item = &'a Arc<CapacityHolder>>,
     measure: usize,
 ) -> impl Iterator<Item = &'a CapacityHolder> {
-    let (mut all, mut of_client, mut of_namespace) = (Vec::new(), HashMap::new(), HashMap::new());
+    let mut all = Vec::new();
+    let mut of_client = HashMap::new();
+    let mut of_namespace = HashMap::new();
     for holder in holders {
         let state = locked(&holder.state);
         let amount = state.amounts[measure];
@@ -177,7 +178,8 @@ fn in_order_of_eviction<'a>(
     }
     of_namespace.remove(&None);
     all.sort_unstable_by_key(|(amount, rank, ..)| (*amount, *rank));
-    let (mut of_pair, mut ranked) = (HashMap::new(), Vec::new());
+    let mut of_pair = HashMap::new();
+    let mut ranked = Vec::new();
     for (amount, _, namespace, holder) in all {
         let largest = of_client[&holder.client].max(of_namespace.get(&namespace).copied().unwrap_or(0));
         let so_far = of_pair.entry((holder.client, namespace)).or_insert(0);
@@ -277,7 +279,8 @@ mod tests {
     /// requests that are evicted.
     #[track_caller]
     fn check(expected: &str) {
-        let (room, words) = (CapacityPool::new(usize::MAX, 6), expected.replace('!', ""));
+        let room = CapacityPool::new(usize::MAX, 6);
+        let words = expected.replace('!', "");
         let enter = |word: &str| {
             let hold = room.enter([127, 0, 0, word.as_bytes()[1]].into(), None);
             hold.assign(&word[..1].into());
@@ -310,9 +313,11 @@ mod tests {
 
     #[test]
     fn a_stalled_holder_loses_its_connection_and_its_bytes_count_until_they_are_free() {
-        let (room, client) = (CapacityPool::new(100, 0), IpAddr::from([127, 0, 0, 1]));
+        let room = CapacityPool::new(100, 0);
+        let client = IpAddr::from([127, 0, 0, 1]);
         let connection = room.enter(client, None);
-        let (small, large) = (room.enter(client, None), room.enter(client, Some(&connection)));
+        let small = room.enter(client, None);
+        let large = room.enter(client, Some(&connection));
         large.set_stalled(true);
         let charges = (large.charge(90), small.charge(20));
         let is_evicted = |hold: &CapacityHold| hold.eviction().is_cancelled();

@@ -61,7 +61,8 @@ impl FairSemaphore {
         let _ticket = {
             let mut schedule = locked(&self.0);
             schedule.tickets += 1;
-            let (key, clock) = ((client, schedule.tickets), schedule.clock);
+            let key = (client, schedule.tickets);
+            let clock = schedule.clock;
             let waiting = schedule.namespaces.entry(namespace.clone()).or_default();
             waiting.used = waiting.used.max(clock);
             waiting.waiters.insert(key, sender);
@@ -159,7 +160,8 @@ mod tests {
 
     /// Each word is a job: the letter of its namespace, the digit of its client, and its seconds. Returns their order.
     async fn order(jobs: &str) -> String {
-        let (turns, done) = (FairSemaphore::new(1, 1), Mutex::new(Vec::new()));
+        let turns = FairSemaphore::new(1, 1);
+        let done = Mutex::new(Vec::new());
         let run = async |job: &str| {
             let _turn = turns
                 .take(&job[..1].into(), [127, 0, 0, job.as_bytes()[1]].into())

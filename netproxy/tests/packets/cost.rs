@@ -92,7 +92,9 @@ fn measure_one<P: Proxier>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs
 }
 
 fn cost<P: Proxier>(plane: &mut P, act: impl FnOnce(&mut P)) -> Cost {
-    let (bytes, cpu, began) = (plane.sent_bytes(), cpu(), Instant::now());
+    let bytes = plane.sent_bytes();
+    let cpu = cpu();
+    let began = Instant::now();
     act(plane);
     let wall = began.elapsed();
     Cost {
@@ -106,7 +108,8 @@ fn cost<P: Proxier>(plane: &mut P, act: impl FnOnce(&mut P)) -> Cost {
 pub fn cpu() -> Duration {
     let of = |who| {
         let usage = getrusage(who).expect("the process can read its own usage");
-        let (user, system) = (usage.user_time(), usage.system_time());
+        let user = usage.user_time();
+        let system = usage.system_time();
         let micros = (user.tv_sec() + system.tv_sec()) * 1_000_000 + user.tv_usec() + system.tv_usec();
         Duration::from_micros(u64::try_from(micros).expect("CPU time is positive"))
     };

@@ -135,10 +135,8 @@ fn cost_of_a_policy_depends_only_on_the_change() {
 
 /// Allows for a few more digits in names and numbers.
 fn assert_constant(bytes: &[u64]) {
-    let (least, most) = (
-        bytes.iter().min().expect("a size"),
-        bytes.iter().max().expect("a size"),
-    );
+    let least = bytes.iter().min().expect("a size");
+    let most = bytes.iter().max().expect("a size");
     assert!(most - least <= least / 10, "{bytes:?}");
 }
 

@@ -199,7 +199,8 @@ impl Net {
         );
         self.ip("node", &format!("link set to-{host} up"));
         self.ip(host, "link set eth0 up");
-        let (v4, v6) = (self.address(host, IpFamily::V4), self.address(host, IpFamily::V6));
+        let v4 = self.address(host, IpFamily::V4);
+        let v6 = self.address(host, IpFamily::V6);
         self.add_addresses(host, "eth0", &format!("{v4}/24"), &format!("{v6}/64"));
     }
 

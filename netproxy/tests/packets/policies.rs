@@ -128,7 +128,8 @@ impl Enforced {
 
 /// Tests every row, then changes of labels, and returns the differences.
 pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> Vec<String> {
-    let (mut enforced, mut wrong) = (Enforced::new(), Vec::new());
+    let mut enforced = Enforced::new();
+    let mut wrong = Vec::new();
     let addresses = |host| json!(FAMILIES.map(|family| json!({"ip": net.address(host, family)})));
     for (namespace, name) in [("x", "a"), ("x", "b"), ("y", "c")] {
         enforced.namespace(namespace, namespace);
@@ -289,7 +290,8 @@ pub fn measure(size: u32) -> [u64; 2] {
     }
     enforced.commit();
     ["policy", "peer"].map(|what| {
-        let (bytes, began) = (enforced.tables.sent_bytes(), cpu());
+        let bytes = enforced.tables.sent_bytes();
+        let began = cpu();
         for round in 0..CHANGES {
             if what == "policy" {
                 policy(&mut enforced, 0, 2 - round % 2)

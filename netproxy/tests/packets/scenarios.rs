@@ -389,10 +389,8 @@ fn a_held_address_has_no_node_ports<P: TestedProxier>(
     proxied: &mut ProxierFixture<'_, P>,
 ) -> Result<(), String> {
     proxied.set("ab announced");
-    let (held, own) = (
-        net.destination("balancer", IpFamily::V4),
-        net.destination("nodeport", IpFamily::V4),
-    );
+    let held = net.destination("balancer", IpFamily::V4);
+    let own = net.destination("nodeport", IpFamily::V4);
     net.add_node_address(&format!("{}/32", held.ip()));
     let cases = [
         (held, "ab node"),

@@ -43,10 +43,8 @@ pub fn check<P: TestedProxier>(net: &Net, mut proxied: ProxierFixture<'_, P>) {
     for family in FAMILIES {
         for (from, to) in [("c", "cluster"), ("client", "nodeport")] {
             let ask = || -> std::io::Result<[u8; 1]> {
-                let (mut stream, mut reply) = (
-                    TcpStream::from(bound((net.address(from, family), 0).into())?),
-                    [0; 100],
-                );
+                let mut stream = TcpStream::from(bound((net.address(from, family), 0).into())?);
+                let mut reply = [0; 100];
                 stream.set_write_timeout(Some(Duration::from_secs(20)))?;
                 stream.set_read_timeout(Some(Duration::from_secs(20)))?;
                 socket::connect(

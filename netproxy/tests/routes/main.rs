@@ -112,7 +112,8 @@ fn packets_between_pods_are_encrypted() {
     );
     // `wg` refuses the whole configuration for an invalid key or a peer without a range, and merges peers with one key.
     let copied = net.run("two", "wg", "show kontiki-wg public-key");
-    let (invalid, valid) = ("=".repeat(44), "B".repeat(42) + "A=");
+    let invalid = "=".repeat(44);
+    let valid = "B".repeat(42) + "A=";
     for (range, key) in [
         ("10.244.9.0/24", &*invalid),
         ("192.168.0.0/24", &valid),
@@ -202,7 +203,8 @@ fn a_server_without_a_node_keeps_the_routes_of_another_program() {
         ("-4", "blackhole 10.244.1.0/24"),
         ("-6", "fd00:244:0:1::/64 via fd00:1::fe"),
     ] {
-        let (mut server, one) = (net.routes("two", false), || net.node("one"));
+        let mut server = net.routes("two", false);
+        let one = || net.node("one");
         let listed = |protocol: &str| ip(&format!("{family} route show proto {protocol}"));
         ip(&format!("{family} route add {route}"));
         let kept = (listed("boot"), String::new());
@@ -366,12 +368,11 @@ fn a_missing_tunnel_is_a_fault_of_the_host_only_if_it_needs_one_itself() {
         return;
     };
     let mut one = net.routes("one", true);
-    let (listed, server) = (net.listed(), net.address("far", true));
+    let listed = net.listed();
+    let server = net.address("far", true);
     let routes = net.inside("one", || {
-        let (runtime, taken) = (
-            local_runtime(),
-            UdpSocket::bind("0.0.0.0:8472").expect("a free port"),
-        );
+        let runtime = local_runtime();
+        let taken = UdpSocket::bind("0.0.0.0:8472").expect("a free port");
         runtime
             .block_on(one.on(listed))
             .expect_err("the distant node gets no routes");

@@ -152,7 +152,8 @@ impl Net {
             );
             self.ip(node, "link set cni0 up");
             self.ip(&pod, "link set eth0 up");
-            let (v4, v6) = (format!("10.244.{number}"), format!("fd00:244:0:{number}:"));
+            let v4 = format!("10.244.{number}");
+            let v6 = format!("fd00:244:0:{number}:");
             self.assign(node, "cni0", &format!("{v4}.1/24"), &format!("{v6}:1/64"));
             self.assign(&pod, "eth0", &format!("{v4}.5/24"), &format!("{v6}:5/64"));
             self.ip(&pod, &format!("route add default via {v4}.1"));
@@ -306,7 +307,8 @@ impl Net {
 
     /// Gives this thread its own mounts, with the sockets of a host.
     fn separate_sockets(&self, host: &str) -> std::io::Result<()> {
-        let (folder, common) = (self.sockets.join(host), "/run/wireguard");
+        let folder = self.sockets.join(host);
+        let common = "/run/wireguard";
         std::fs::create_dir_all(&folder)?;
         std::fs::create_dir_all(common)?;
         unshare(CloneFlags::CLONE_NEWNS)?;

@@ -54,16 +54,19 @@ fn measure(net: &Net, from: &str, to: &str) -> Figure {
     let address = listener.local_addr().expect("the listener is bound");
     let receiving = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().expect("a connection");
-        let (mut buffer, mut received) = (vec![0; 1 << 18], 0_u64);
+        let mut buffer = vec![0; 1 << 18];
+        let mut received = 0_u64;
         while let Ok(length @ 1..) = stream.read(&mut buffer) {
             received += length as u64;
         }
         received
     });
-    let (began, used) = (Instant::now(), cpu());
+    let began = Instant::now();
+    let used = cpu();
     net.inside(from, || send(address));
     let received = receiving.join().expect("the receiver ends with the connection") as f64;
-    let (seconds, used) = (began.elapsed().as_secs_f64(), cpu().saturating_sub(used));
+    let seconds = began.elapsed().as_secs_f64();
+    let used = cpu().saturating_sub(used);
     Figure {
         gigabits: received * 8.0 / seconds / 1e9,
         cost: used.as_nanos() as f64 / (received / 1e3),
@@ -76,7 +79,8 @@ fn send(to: SocketAddr) {
         .and_then(|text| text.parse().ok());
     let duration = Duration::from_secs_f64(seconds.unwrap_or(SECONDS));
     let mut stream = TcpStream::connect(to).expect("the receiver listens");
-    let (buffer, began) = (vec![0; 1 << 18], Instant::now());
+    let buffer = vec![0; 1 << 18];
+    let began = Instant::now();
     while began.elapsed() < duration {
         stream.write_all(&buffer).expect("the receiver reads");
     }

@@ -62,7 +62,8 @@ impl CgroupNames {
 /// Returns the path of nested slices. The name of a slice contains those of its parents, separated by hyphens, so hyphens
 /// in a part become underscores.
 fn slices(parts: &mut dyn Iterator<Item = String>) -> String {
-    let (mut path, mut name) = (String::new(), String::new());
+    let mut path = String::new();
+    let mut name = String::new();
     for part in parts {
         if !name.is_empty() {
             name.push('-');

@@ -104,7 +104,8 @@ impl CheckSession<'_> {
 
     /// The Node object and the steps, if the node is Ready.
     async fn prepare(&self) -> Result<(Value, Vec<NetworkCheckStep>), String> {
-        let (client, name) = (self.shared.objects.client(), &self.shared.options.node_name);
+        let client = self.shared.objects.client();
+        let name = &self.shared.options.node_name;
         let node = client
             .get(&ResourceType::of::<Node>(), "", name)
             .await
@@ -148,11 +149,9 @@ impl CheckSession<'_> {
             Ok(manifest) => std::sync::Arc::new(manifest.pod),
             Err(why) => return CheckPodState::Broken(why),
         };
-        let (uid, mut warnings, mut warning) = (
-            spec::uid(&pod).to_owned(),
-            self.shared.recorder.warnings(),
-            String::new(),
-        );
+        let uid = spec::uid(&pod).to_owned();
+        let mut warnings = self.shared.recorder.warnings();
+        let mut warning = String::new();
         self.wanted.send_replace([(uid.clone(), pod.clone())].into());
         let state = loop {
             tokio::time::sleep(POLL_PAUSE).await;

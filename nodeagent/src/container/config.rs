@@ -44,7 +44,8 @@ pub fn config(
         key: key.clone(),
         value: value.clone().into_bytes(),
     });
-    let (image, isolation) = (Some(config_inputs.image), config_inputs.isolation);
+    let image = Some(config_inputs.image);
+    let isolation = config_inputs.isolation;
     let mut security_context =
         security::of_container(pod, container, image, config_inputs.security, isolation)?;
     if let (Some(target), Some(namespaces)) = (config_inputs.target, &mut security_context.namespace_options)

@@ -14,7 +14,8 @@ const PATH_BYTES_MAX: usize = 4096;
 pub fn expand(text: &str, bytes_max: usize, lookup: impl Fn(&str) -> Option<String>) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     // No reference ends in the tail, so it is not searched again for each `$(`.
-    let (mut rest, tail) = (text, text.len() - text.rfind(')').map_or(0, |at| at + 1));
+    let mut rest = text;
+    let tail = text.len() - text.rfind(')').map_or(0, |at| at + 1);
     while let Some(at) = rest.find('$').filter(|_| out.len() <= bytes_max) {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];

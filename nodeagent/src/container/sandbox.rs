@@ -22,7 +22,9 @@ pub fn config(
     isolation: &PodIsolation,
     options: &AgentOptions,
 ) -> PodSandboxConfig {
-    let (name, namespace, uid) = (spec::name(pod), spec::namespace(pod), spec::uid(pod));
+    let name = spec::name(pod);
+    let namespace = spec::namespace(pod);
+    let uid = spec::uid(pod);
     let mut labels: HashMap<String, String> = pod
         .metadata
         .labels

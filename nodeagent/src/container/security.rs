@@ -234,7 +234,8 @@ pub fn of_container(
     node: NodeSecurity<'_>,
     isolation: &PodIsolation,
 ) -> Result<LinuxContainerSecurityContext, String> {
-    let (shared, own) = (pod_context(pod), own_context(container));
+    let shared = pod_context(pod);
+    let own = own_context(container);
     let user = own.run_as_user.or(shared.run_as_user);
     let group = own.run_as_group.or(shared.run_as_group);
     if own.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
@@ -400,10 +401,8 @@ mod tests {
     fn app_armor_profiles_reach_the_runtime_in_both_forms() {
         let profile = |kind: &str, name: Option<&str>| json!({"type": kind, "localhostProfile": name});
         let annotation = |value: &str| json!({"container.apparmor.security.beta.kubernetes.io/c": value});
-        let (own, pods) = (
-            profile("Localhost", Some("mine")),
-            profile("RuntimeDefault", None),
-        );
+        let own = profile("Localhost", Some("mine"));
+        let pods = profile("RuntimeDefault", None);
         for (own, annotations, pods, expected) in [
             (&own, annotation("unconfined"), &pods, "localhost/mine"),
             (&Value::Null, annotation("unconfined"), &pods, "unconfined"),
@@ -472,7 +471,8 @@ mod tests {
             uid: uid.map(|value| Int64Value { value }),
             ..Image::default()
         };
-        let (container, profiles) = (&spec::main_containers(&pod)[0], node(false));
+        let container = &spec::main_containers(&pod)[0];
+        let profiles = node(false);
         of_container(&pod, container, Some(&image), profiles, &PodIsolation::default())
     }
 

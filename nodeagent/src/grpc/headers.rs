@@ -42,7 +42,8 @@ pub(super) async fn rewrite(
     mut server: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed headers");
-    let (mut preface, mut table) = ([0; PREFACE_BYTES], HpackTable::default());
+    let mut preface = [0; PREFACE_BYTES];
+    let mut table = HpackTable::default();
     client.read_exact(&mut preface).await?;
     server.write_all(&preface).await?;
     loop {
@@ -62,7 +63,9 @@ pub(super) async fn rewrite(
             let length = u16::try_from(payload.len())
                 .expect("a path is short")
                 .to_be_bytes();
-            (head[1], head[2], head[4]) = (length[0], length[1], head[4] & END_STREAM | END_HEADERS);
+            head[1] = length[0];
+            head[2] = length[1];
+            head[4] = head[4] & END_STREAM | END_HEADERS;
         }
         server.write_all(&[&head[..], &payload].concat()).await?;
     }
@@ -189,18 +192,22 @@ fn text(block: &mut &[u8]) -> Option<Vec<u8>> {
 
 /// Returns `None` for a text with a long code.
 fn decompress(bytes: &[u8]) -> Option<Vec<u8>> {
-    let (mut text, mut code, mut length) = (Vec::new(), 0, 0);
+    let mut text = Vec::new();
+    let mut code = 0;
+    let mut length = 0;
     for bit in bytes
         .iter()
         .flat_map(|byte| (0..8).rev().map(move |at| usize::from(byte >> at & 1)))
     {
-        (code, length) = (code << 1 | bit, length + 1);
+        code = code << 1 | bit;
+        length = length + 1;
         // The codes of one length follow those of the shorter ones.
         let mut first = 0;
         for (bits, characters) in SHORT_CODES {
             if let Some(character) = (bits == length).then(|| characters.get(code - first)).flatten() {
                 text.push(*character);
-                (code, length) = (0, 0);
+                code = 0;
+                length = 0;
             }
             first = (first + characters.len()) << 1;
         }
@@ -261,7 +268,8 @@ mod tests {
             ]
             .concat()
         };
-        let (preface, data) = (vec![b'P'; PREFACE_BYTES], frame(0, END_STREAM, b"data"));
+        let preface = vec![b'P'; PREFACE_BYTES];
+        let data = frame(0, END_STREAM, b"data");
         let first = frame(HEADERS, PADDED | PRIORITY, b"\x02\0\0\0\0\0\x04\x04/a\0\0");
         let sent = [
             preface.clone(),

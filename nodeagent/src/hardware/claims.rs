@@ -183,7 +183,8 @@ fn names(pod: &Pod) -> Result<Vec<(&str, &str)>, String> {
 
 /// Prepares all claims of a pod. Drivers accept the same request again.
 pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
-    let (namespace, pod_uid) = (spec::namespace(pod), spec::uid(pod));
+    let namespace = spec::namespace(pod);
+    let pod_uid = spec::uid(pod);
     for (_, name) in names(pod)? {
         let claim = shared
             .objects
@@ -318,7 +319,8 @@ fn serves(requests: &[String], request: &str) -> bool {
 
 /// The health of the prepared devices, for each claim that a container names.
 pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
-    let (names, mut all) = (names(pod).unwrap_or_default(), Vec::new());
+    let names = names(pod).unwrap_or_default();
+    let mut all = Vec::new();
     for claim in container
         .resources
         .iter()

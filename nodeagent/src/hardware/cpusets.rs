@@ -34,12 +34,11 @@ pub fn confine(
             .collect::<Vec<_>>()
             .join(",")
     };
-    (limits.cpuset_cpus, limits.cpuset_mems) = (list(CPU), list(MEMORY));
+    limits.cpuset_cpus = list(CPU);
+    limits.cpuset_mems = list(MEMORY);
     if limits.cpuset_cpus.is_empty() && shared.options.kubelet.cpu_manager_policy == CpuPolicy::Static {
-        let (grants, all) = (
-            shared.state.all::<PodHardware>("")?,
-            shared.facts.machine.cpus.iter().map(|cpu| cpu.id.to_string()),
-        );
+        let grants = shared.state.all::<PodHardware>("")?;
+        let all = shared.facts.machine.cpus.iter().map(|cpu| cpu.id.to_string());
         limits.cpuset_cpus = all
             .filter(|cpu| grants.iter().all(|(_, grant)| grant.used(CPU, cpu) == 0))
             .collect::<Vec<_>>()

@@ -146,14 +146,13 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
         return Ok(());
     }
     let _guard = shared.locks.lock(PodHardware::KIND).await;
-    let (mut supply, mut grant) = (HardwareSupply::new(), PodHardware::default());
+    let mut supply = HardwareSupply::new();
+    let mut grant = PodHardware::default();
     for resource in total.keys() {
         supply.insert(resource.clone(), units(shared, resource).await?);
     }
-    let (policy, all): (_, NumaNodeSet) = (
-        shared.options.kubelet.topology_manager_policy,
-        shared.facts.machine.memory.keys().copied().collect(),
-    );
+    let policy = shared.options.kubelet.topology_manager_policy;
+    let all: NumaNodeSet = shared.facts.machine.memory.keys().copied().collect();
     let of_pod = match shared.options.kubelet.topology_manager_scope {
         TopologyScope::Pod => Some(plan::locate(&total, &supply, &all, policy)?),
         TopologyScope::Container => None,
@@ -175,7 +174,8 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
                 .iter_mut()
                 .filter(|unit| *is_brief && share.units.contains_key(&unit.id))
             {
-                (unit.free, unit.is_reusable) = (unit.free + share.units[&unit.id], true);
+                unit.free = unit.free + share.units[&unit.id];
+                unit.is_reusable = true;
             }
             grant.0.push(ContainerAssignment {
                 container: (*container).clone(),
@@ -195,7 +195,8 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
 
 /// The units of a resource, with what other pods have left of them.
 async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit>, String> {
-    let (grants, facts) = (shared.state.all::<PodHardware>("")?, &shared.facts);
+    let grants = shared.state.all::<PodHardware>("")?;
+    let facts = &shared.facts;
     let unit = |id: String, numa: NumaNodeSet, size: u64, reserved: u64| {
         let used: u64 = grants.iter().map(|(_, grant)| grant.used(resource, &id)).sum();
         HardwareUnit {
@@ -290,7 +291,8 @@ async fn share(
             .await?;
         preferred = chosen.containers.pop().unwrap_or_default().ids;
     }
-    let (units, mut edits) = (plan::take(units, amount, nodes, &preferred), Edits::default());
+    let units = plan::take(units, amount, nodes, &preferred);
+    let mut edits = Edits::default();
     if let Some(offer) = &offer {
         let chosen = Chosen {
             containers: vec![Ids {
@@ -324,12 +326,10 @@ pub async fn apply(
     shares.retain(|share| share.container == container);
     for share in shares {
         if share.prepares_starts {
-            let (offer, ids) = (
-                shared.devices.offer(&share.resource).await?,
-                Ids {
-                    ids: share.units.into_keys().collect(),
-                },
-            );
+            let offer = shared.devices.offer(&share.resource).await?;
+            let ids = Ids {
+                ids: share.units.into_keys().collect(),
+            };
             offer
                 .socket
                 .call::<()>("/v1beta1.DevicePlugin/PreStartContainer", &ids)

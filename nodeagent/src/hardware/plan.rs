@@ -110,12 +110,14 @@ pub(super) fn take(
     nodes: &NumaNodeSet,
     preferred: &[String],
 ) -> BTreeMap<String, u64> {
-    let (mut taken, mut begun) = (BTreeMap::new(), None);
+    let mut taken = BTreeMap::new();
+    let mut begun = None;
     while wanted > 0 {
         let mut cores = BTreeMap::<u32, (u64, u64)>::new();
         for (core, unit) in units.iter().filter_map(|unit| Some((unit.core?, unit))) {
             let (size, free) = cores.entry(core).or_default();
-            (*size, *free) = (*size + unit.size, *free + unit.free);
+            *size = *size + unit.size;
+            *free = *free + unit.free;
         }
         let cost = |unit: &HardwareUnit| {
             let splits = unit
@@ -137,7 +139,9 @@ pub(super) fn take(
             break;
         };
         let amount = wanted.min(unit.free);
-        (unit.free, wanted, begun) = (unit.free - amount, wanted - amount, unit.core);
+        unit.free = unit.free - amount;
+        wanted = wanted - amount;
+        begun = unit.core;
         taken.insert(unit.id.clone(), amount);
     }
     assert_eq!(wanted, 0, "the nodes were located for this amount");

@@ -52,7 +52,8 @@ pub async fn serve(shared: &Arc<AgentContext>, pods: &PodTable) {
             return tracing::warn!(%error, path = %path.display(), "cannot serve the PodResources API");
         }
     };
-    let (shared, pods) = (Arc::clone(shared), pods.clone());
+    let shared = Arc::clone(shared);
+    let pods = pods.clone();
     let methods: UnaryService =
         Arc::new(move |method, request| call(Arc::clone(&shared), pods.clone(), method, request).boxed());
     let mut connections = FuturesUnordered::new();
@@ -163,11 +164,9 @@ fn of_container(
 
 /// Returns what the node can assign, including what containers have now.
 fn allocatable(shared: &AgentContext) -> AllocatableResourcesResponse {
-    let (settings, facts, mut all) = (
-        &shared.options.kubelet,
-        &shared.facts,
-        AllocatableResourcesResponse::default(),
-    );
+    let settings = &shared.options.kubelet;
+    let facts = &shared.facts;
+    let mut all = AllocatableResourcesResponse::default();
     for (resource, offer) in shared.devices.offers.borrow().iter() {
         let healthy = offer
             .iter()

@@ -46,10 +46,8 @@ impl HostFacts {
         let machine_id = line("/etc/machine-id");
         let uuid = line("/sys/class/dmi/id/product_uuid");
         let uname = rustix::system::uname();
-        let (memory_bytes, disk_bytes) = (
-            options.capacity.memory_bytes.unwrap_or_else(memory),
-            disk(&options.pods_dir),
-        );
+        let memory_bytes = options.capacity.memory_bytes.unwrap_or_else(memory);
+        let disk_bytes = disk(&options.pods_dir);
         let margin = |signal, capacity| {
             options
                 .kubelet

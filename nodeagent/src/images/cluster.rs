@@ -39,7 +39,8 @@ impl EnsureImageRequest<'_> {
         let Some(peers) = peers else {
             return ControlFlow::Continue(ImageOrigin::Registry);
         };
-        let (name, runtime) = (self.pushed_name(), &self.images.runtime);
+        let name = self.pushed_name();
+        let runtime = &self.images.runtime;
         let last = || async { runtime.image(name.clone()).await.ok().flatten() };
         let present = match peers.lookup(&self.pod_image()).await {
             Ok(lookup) => match lookup.pushed {
@@ -103,7 +104,8 @@ impl EnsureImageRequest<'_> {
         let Some(offer) = peers.resolve(&wanted).await else {
             return self.pull_with_any().await;
         };
-        let (runtime, name) = (&self.images.runtime, reference::listed(&self.full));
+        let runtime = &self.images.runtime;
+        let name = reference::listed(&self.full);
         let by_digest = format!("{}@{}", reference::repository(&name), offer.digest);
         let downloaded = match runtime.image(by_digest).await {
             Ok(Some(_)) => None,

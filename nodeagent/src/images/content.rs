@@ -181,7 +181,8 @@ impl ContentStore {
             .open("/containerd.services.content.v1.Content/Write", &lease.id, sent)
             .await?;
         next_message(&mut responses).await?;
-        let (mut hash, mut offset) = (Sha256::new(), 0_u64);
+        let mut hash = Sha256::new();
+        let mut offset = 0_u64;
         loop {
             let late = |_| {
                 ContentStoreError::Transfer(format!("less than {PIECE_BYTES} bytes in {PIECE_TIME_MAX:?}"))
@@ -209,7 +210,8 @@ impl ContentStore {
         if offset != blob.size || digest(hash) != blob.digest {
             return Err(ContentStoreError::Mismatch(blob.clone()));
         }
-        let (total, expected) = (blob.size, blob.digest.clone());
+        let total = blob.size;
+        let expected = blob.digest.clone();
         let commit = WriteRequest {
             action: messages::COMMIT,
             offset,
@@ -225,7 +227,8 @@ impl ContentStore {
 
     pub async fn temporary_lease(&self) -> Result<TemporaryLease, RuntimeError> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        let (now, number) = (Timestamp::now(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let now = Timestamp::now();
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let id = format!("kontiki-temporary-{}-{number}", now.as_microsecond());
         let lease = TemporaryLease {
             id,
@@ -378,7 +381,8 @@ impl BlobRead {
 
 impl Drop for TemporaryLease {
     fn drop(&mut self) {
-        let (store, id) = (self.store.clone(), std::mem::take(&mut self.id));
+        let store = self.store.clone();
+        let id = std::mem::take(&mut self.id);
         if let Ok(tasks) = tokio::runtime::Handle::try_current() {
             tasks.spawn(async move {
                 if let Err(error) = store.delete_lease(&id).await {

@@ -42,7 +42,8 @@ pub fn write(folder: &Path, hosts: &BTreeMap<String, RegistryHost>) -> io::Resul
         );
     }
     for (host, text) in &files {
-        let (own, next) = (folder.join(host), folder.join(host).join(".hosts.toml.next"));
+        let own = folder.join(host);
+        let next = folder.join(host).join(".hosts.toml.next");
         std::fs::create_dir_all(&own)?;
         std::fs::write(&next, text)?;
         std::fs::rename(next, own.join(FILE))?;

@@ -172,7 +172,8 @@ impl RegistryScope {
     fn covers(&self, wanted: &RegistryScope) -> bool {
         let (host, port) = split_port(&self.host);
         let (wanted_host, wanted_port) = split_port(&wanted.host);
-        let (parts, wanted_parts) = (host.split('.'), wanted_host.split('.'));
+        let parts = host.split('.');
+        let wanted_parts = wanted_host.split('.');
         port == wanted_port
             && wanted.path.starts_with(&self.path)
             && parts.clone().count() == wanted_parts.clone().count()
@@ -213,7 +214,8 @@ fn fits(pattern: &str, text: &str) -> bool {
 /// Reads the credentials of an entry. `auth` replaces user name and password, and an identity token replaces both.
 pub fn credentials(entry: &Value) -> Result<AuthConfig, String> {
     let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
-    let (identity_token, registry_token) = (text("identitytoken"), text("registrytoken"));
+    let identity_token = text("identitytoken");
+    let registry_token = text("registrytoken");
     if !identity_token.is_empty() || !registry_token.is_empty() {
         return Ok(AuthConfig {
             identity_token,
@@ -433,10 +435,8 @@ mod tests {
             let error = PullKeyring::default().add(&with(text)).expect_err("an error");
             assert!(!error.contains("hidden") && !error.contains("aGlk"), "{error}");
         }
-        let (large, mut keyring) = (
-            with(&json!({"r": {"password": "x".repeat(1_000_000)}}).to_string()),
-            PullKeyring::default(),
-        );
+        let large = with(&json!({"r": {"password": "x".repeat(1_000_000)}}).to_string());
+        let mut keyring = PullKeyring::default();
         assert_eq!((0..100).filter(|_| keyring.add(&large).is_ok()).count(), 4);
     }
 }

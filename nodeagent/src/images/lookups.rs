@@ -69,7 +69,8 @@ mod tests {
     async fn only_a_node_that_knows_of_a_pushed_image_waits_for_the_servers() {
         let folder = tempfile::tempdir().unwrap();
         let state = StateDb::open(folder.path()).await;
-        let (lookups, now) = (PushedImageLookups::new(state.clone()), Instant::now());
+        let lookups = PushedImageLookups::new(state.clone());
+        let now = Instant::now();
         assert!(lookups.has_none());
         lookups.failed(now, now);
         assert!(!lookups.is_paused(now));

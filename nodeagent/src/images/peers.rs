@@ -201,10 +201,8 @@ impl ImagePeers {
 
     /// Announces an image that needed no pull, once, and without delaying the pod.
     pub fn announce_later(self: &Arc<Self>, wanted: PodImage, full: &str, image: &Image) {
-        let (key, by_digest) = (
-            format!("{} {full}", image.id),
-            format!("{}@", reference::repository(full)),
-        );
+        let key = format!("{} {full}", image.id);
+        let by_digest = format!("{}@", reference::repository(full));
         let mut announced = self.announced.lock().expect("no panic while held");
         if announced.len() >= ANNOUNCED_MAX {
             announced.clear();
@@ -214,7 +212,8 @@ impl ImagePeers {
         {
             return;
         }
-        let (peers, image) = (Arc::clone(self), image.clone());
+        let peers = Arc::clone(self);
+        let image = image.clone();
         tokio::spawn(async move {
             match peers.resolve(&wanted).await {
                 Some(offer) => peers.announce(&wanted, &offer, &image).await,
@@ -271,7 +270,8 @@ impl ImagePeers {
 
     /// Unpacks an image, and gives it a name.
     pub async fn install(&self, name: &str, parts: &ImageParts) -> Result<Image, PeerError> {
-        let (runtime, _only) = (self.runtime.as_ref(), self.receiving.lock(&parts.config).await);
+        let runtime = self.runtime.as_ref();
+        let _only = self.receiving.lock(&parts.config).await;
         unpack(&self.store, runtime, parts).await?;
         let by_digest = format!("{}@{}", reference::repository(name), parts.root.digest);
         let target = messages::LayerDescriptor::from(&parts.root).encode_to_vec();

@@ -93,7 +93,8 @@ impl CredentialProviders {
         pod: &Pod,
         objects: &PodObjectCache,
     ) -> (Vec<PullAuth>, Vec<&str>) {
-        let (mut logins, mut failed) = (Vec::new(), Vec::new());
+        let mut logins = Vec::new();
+        let mut failed = Vec::new();
         for provider in &self.all {
             if !provider
                 .match_images
@@ -268,7 +269,10 @@ async fn account(
         .service_account_name
         .clone()
         .filter(|name| !name.is_empty());
-    let (Some(wanted), Some(name)) = (&provider.token_attributes, name) else {
+    let Some(wanted) = &provider.token_attributes else {
+        return Ok(None);
+    };
+    let Some(name) = name else {
         return Ok(None);
     };
     let namespace = spec::namespace(pod).to_owned();

@@ -92,7 +92,8 @@ pub struct PullAttempt {
 impl RegistriesConfig {
     /// Returns the pulls that are tried for an image, in order. `logins` are those of the pod for the image's registry.
     pub fn attempts(&self, full: &str, logins: &[PullAuth]) -> Vec<PullAttempt> {
-        let (repository, listed) = (reference::repository(full), reference::listed(full));
+        let repository = reference::repository(full);
+        let listed = reference::listed(full);
         let (registry, path) = repository
             .split_once('/')
             .expect("a repository begins with its registry");
@@ -107,7 +108,8 @@ impl RegistriesConfig {
                 .map(|login| only_for(host, login))
                 .collect::<Vec<_>>()
         };
-        let (mut attempts, mut hosts) = (Vec::new(), Vec::new());
+        let mut attempts = Vec::new();
+        let mut hosts = Vec::new();
         if let Some(mirrors) = self.mirrors_of(registry) {
             for endpoint in &mirrors.endpoints {
                 if self.needs_aliases(mirrors) {
@@ -152,7 +154,8 @@ impl RegistriesConfig {
             };
             if let Some(mirrors) = self.mirrors.get(name) {
                 for endpoint in &mirrors.endpoints {
-                    let (url, tls) = (endpoint.url.clone(), self.tls(&endpoint.host));
+                    let url = endpoint.url.clone();
+                    let tls = self.tls(&endpoint.host);
                     // With TLS settings, containerd would try HTTPS first.
                     let tls = if url.starts_with("https:") {
                         tls

@@ -179,7 +179,8 @@ impl ImageReplicaStore {
             ];
             self.store.create_lease(&id, labels.into()).await?;
         }
-        let (held, mut missing) = (BTreeSet::from_iter(held.unwrap_or_default()), Vec::new());
+        let held = BTreeSet::from_iter(held.unwrap_or_default());
+        let mut missing = Vec::new();
         for ImageBlob { digest, .. } in blobs {
             if !held.contains(digest) {
                 self.store.hold(&id, CONTENT, digest).await?;
@@ -382,7 +383,8 @@ mod tests {
 
     #[test]
     fn an_image_is_released_only_after_it_was_unlisted_without_a_break() {
-        let (began, mut unlisted) = (Instant::now(), BTreeMap::new());
+        let began = Instant::now();
+        let mut unlisted = BTreeMap::new();
         let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
         let mut at = |minutes: u64, kept: &str, listed: &str| {
             let now = began + Duration::from_secs(minutes * 60);
@@ -409,7 +411,8 @@ mod tests {
     #[test]
     fn a_transfer_counts_until_it_ends() {
         let transfers = IncomingBlobs::default();
-        let (first, _copy) = (transfers.begin(Some("a"), 1), transfers.begin(None, 10));
+        let first = transfers.begin(Some("a"), 1);
+        let _copy = transfers.begin(None, 10);
         let earlier = |uploader| {
             let (_, all, own) = transfers.begin(Some(uploader), 100);
             (all, own)

@@ -103,7 +103,9 @@ impl Unpacker<'_> {
         layer: &OciDescriptor,
         diff_id: &str,
     ) -> Result<String, ContentStoreError> {
-        let (store, within, snapshotter) = (self.store, (self.lease, LAYER_TIME_MAX), &self.snapshotter);
+        let store = self.store;
+        let within = (self.lease, LAYER_TIME_MAX);
+        let snapshotter = &self.snapshotter;
         let chain = chain_id(parent, diff_id);
         store
             .hold(self.lease, &format!("snapshots/{snapshotter}"), &chain)

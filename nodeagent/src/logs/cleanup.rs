@@ -112,12 +112,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
         let links = folder.path().join("links");
-        (options.pods_dir, options.logs_dir) = (folder.path().to_owned(), folder.path().join("logs"));
+        options.pods_dir = folder.path().to_owned();
+        options.logs_dir = folder.path().join("logs");
         options.log_links_dir = Some(links.clone());
-        let (logs, messages) = (
-            options.logs_dir.join("x_p_u/c"),
-            options.pod_dir("u").join("containers/c"),
-        );
+        let logs = options.logs_dir.join("x_p_u/c");
+        let messages = options.pod_dir("u").join("containers/c");
         let others = ["x_q_v/c", "audit", "x_y_.."].map(|name| options.logs_dir.join(name));
         for directory in [&logs, &messages, &links].into_iter().chain(&others) {
             std::fs::create_dir_all(directory).expect("created");

@@ -74,7 +74,10 @@ fn aside(path: &Path, now: Timestamp) -> PathBuf {
 
 /// `files_max` includes the current file.
 fn remove_oldest(path: &Path, files_max: usize) -> io::Result<()> {
-    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+    let Some(dir) = path.parent() else {
+        return Ok(());
+    };
+    let Some(name) = path.file_name() else {
         return Ok(());
     };
     let prefix = format!("{}.", name.to_string_lossy());
@@ -134,10 +137,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_deleted_log_is_opened_again() {
-        let (dir, runtime) = (
-            tempfile::tempdir().expect("a directory"),
-            crate::runtime::fake::FakeRuntime::default(),
-        );
+        let dir = tempfile::tempdir().expect("a directory");
+        let runtime = crate::runtime::fake::FakeRuntime::default();
         std::fs::write(dir.path().join("present"), "").expect("written");
         for name in ["present", "deleted"] {
             check(

@@ -98,7 +98,8 @@ fn computed_qos(pod: &Pod) -> QosClass {
     } else {
         of_containers.collect()
     };
-    let (mut is_declared, mut is_guaranteed) = (false, true);
+    let mut is_declared = false;
+    let mut is_guaranteed = true;
     for (own, resource) in all.iter().flat_map(|own| [(*own, "cpu"), (*own, "memory")]) {
         let request = amount(own, ResourceListKind::Requests, resource).unwrap_or(0);
         let limit = amount(own, ResourceListKind::Limits, resource).unwrap_or(0);
@@ -161,7 +162,8 @@ pub fn container_resources(
     container: &Container,
     host: &HostProperties,
 ) -> LinuxContainerResources {
-    let (own, shared) = (container.resources.as_ref(), spec::spec(pod).resources.as_ref());
+    let own = container.resources.as_ref();
+    let shared = spec::spec(pod).resources.as_ref();
     let ContainerAmounts {
         cpu_limit,
         memory_limit,

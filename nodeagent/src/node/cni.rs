@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn plugins_and_keys_of_others_outlast_changes_of_the_agents_part() {
-        let (old, new) = (["10.244.1.0/24".to_owned()], ["10.244.2.0/24".to_owned()]);
+        let old = ["10.244.1.0/24".to_owned()];
+        let new = ["10.244.2.0/24".to_owned()];
         let first = CniNetwork {
             mtu: Some(1460),
             has_bandwidth: None,
@@ -244,7 +245,8 @@ mod tests {
             }
             .merged(list)
         };
-        let (with, without) = (merged(Some(true), None), merged(Some(false), None));
+        let with = merged(Some(true), None);
+        let without = merged(Some(false), None);
         assert_eq!(
             [types(&with), types(&without)],
             ["bridge portmap bandwidth", "bridge portmap"]
@@ -263,8 +265,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_file_is_written_only_if_it_is_wrong_and_no_other_program_is_writing_it() {
         let folder = tempfile::tempdir().expect("a directory");
-        let (dir, ranges) = (folder.path(), ["10.244.1.0/24".to_owned()]);
-        let (path, mut file) = (dir.join(FILE), CniConflist::default());
+        let dir = folder.path();
+        let ranges = ["10.244.1.0/24".to_owned()];
+        let path = dir.join(FILE);
+        let mut file = CniConflist::default();
         let network = CniNetwork {
             mtu: Some(1400),
             ..network(&ranges, dir)

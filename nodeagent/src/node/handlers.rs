@@ -8,10 +8,8 @@ use crate::runtime::report::{HANDLERS, handler_label};
 /// The merge patch for the labels of a node whose runtime has these handlers.
 pub fn labels_patch(node: &Node, handlers: &[String]) -> Map {
     let changes = HANDLERS.into_iter().filter_map(|(name, _)| {
-        let (label, wanted) = (
-            handler_label(name),
-            handlers.iter().any(|known| known == name).then_some("true"),
-        );
+        let label = handler_label(name);
+        let wanted = handlers.iter().any(|known| known == name).then_some("true");
         let present = node
             .metadata
             .labels

@@ -67,10 +67,8 @@ pub fn own_labels(options: &AgentOptions, facts: &HostFacts) -> BTreeMap<String,
 
 /// Returns the Node object to register.
 pub fn fresh(options: &AgentOptions, facts: &HostFacts, observation: &NodeObservation) -> Node {
-    let (mut annotations, mut taints) = (
-        BTreeMap::from([(MANAGED.to_owned(), "true".to_owned())]),
-        options.node_taints.clone(),
-    );
+    let mut annotations = BTreeMap::from([(MANAGED.to_owned(), "true".to_owned())]);
+    let mut taints = options.node_taints.clone();
     if options.has_cloud_provider {
         let addresses = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
         let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();

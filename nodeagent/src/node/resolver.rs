@@ -34,7 +34,8 @@ mod tests {
     #[test]
     fn pods_ask_the_servers_behind_systemd_resolved() {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let (own, behind) = (folder.path().join("own"), folder.path().join("behind"));
+        let own = folder.path().join("own");
+        let behind = folder.path().join("behind");
         std::fs::write(&own, "nameserver 127.0.0.53\n").expect("written");
         assert_eq!(
             choose(&own, &behind).servers,

@@ -94,7 +94,8 @@ async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node,
 
 /// Reads the Node object.
 pub async fn get(shared: &AgentContext) -> Result<Node, kube::Error> {
-    let (client, nodes) = (shared.objects.client(), ResourceType::of::<Node>());
+    let client = shared.objects.client();
+    let nodes = ResourceType::of::<Node>();
     request::within(request::SHORT, client.get(&nodes, "", &shared.options.node_name)).await
 }
 
@@ -130,7 +131,8 @@ async fn patch(
     patch: &Value,
 ) -> Result<Node, kube::Error> {
     let place = ("", shared.options.node_name.as_str(), subresource);
-    let (client, nodes) = (shared.objects.client(), ResourceType::of::<Node>());
+    let client = shared.objects.client();
+    let nodes = ResourceType::of::<Node>();
     request::within(request::SHORT, client.patch(&nodes, place, kind, patch)).await?;
     get(shared).await
 }
@@ -144,12 +146,10 @@ struct NodeTasks {
 impl NodeTasks {
     /// Renews the lease. For the successor of a deleted object, also writes again what the agent has added to that.
     fn start(shared: &Arc<AgentContext>, node: &Node, is_successor: bool, stop: &CancellationToken) -> Self {
-        let (uid, shared, node, stop) = (
-            node.metadata.uid.clone(),
-            Arc::clone(shared),
-            node.clone(),
-            stop.clone(),
-        );
+        let uid = node.metadata.uid.clone();
+        let shared = Arc::clone(shared);
+        let node = node.clone();
+        let stop = stop.clone();
         let task = tokio::spawn(async move {
             let renewing = ::controller_runtime::panics::retrying("node-lease", || {
                 lease::run(
@@ -206,11 +206,10 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
-    let (mut accepted, mut conflist) = (NodeStatus::default(), cni::CniConflist::default());
-    let (mut node_pressure, mut devices) = (
-        shared.node_pressure.subscribe(),
-        shared.devices.offers.subscribe(),
-    );
+    let mut accepted = NodeStatus::default();
+    let mut conflist = cni::CniConflist::default();
+    let mut node_pressure = shared.node_pressure.subscribe();
+    let mut devices = shared.devices.offers.subscribe();
     loop {
         // The controllers change the conditions of a node that was silent for a while, and only the node can correct them.
         match get(&shared).await {
@@ -434,7 +433,8 @@ async fn observe(
     (conflist, pod_cidrs): (&mut cni::CniConflist, &[String]),
     is_ready: bool,
 ) -> NodeObservation {
-    let (options, mut not_ready) = (&shared.options, None);
+    let options = &shared.options;
+    let mut not_ready = None;
     let is_found = shared
         .support
         .read()

@@ -197,13 +197,11 @@ impl PodCertificates {
             projection,
             ..
         } = source;
-        let (namespace, account) = (
-            spec::namespace(pod),
-            spec::spec(pod)
-                .service_account_name
-                .as_deref()
-                .unwrap_or("default"),
-        );
+        let namespace = spec::namespace(pod);
+        let account = spec::spec(pod)
+            .service_account_name
+            .as_deref()
+            .unwrap_or("default");
         let of_account: Value = within(
             SHORT,
             self.client

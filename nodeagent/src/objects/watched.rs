@@ -155,7 +155,8 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
     fn known(&self, pod_uid: &str, key: &ObjectKey) -> Option<CacheLookup<K>> {
         let state = self.lock();
         let entry = state.entries.get(key)?;
-        let (is_user, is_watched) = (entry.users.contains_key(pod_uid), entry.watch.is_some());
+        let is_user = entry.users.contains_key(pod_uid);
+        let is_watched = entry.watch.is_some();
         let is_silent = state.silent_until.is_some_and(|until| Instant::now() < until);
         let known = CacheLookup {
             object: entry.object.clone(),
@@ -204,7 +205,9 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
         entry.users.insert(pod_uid.to_owned(), changed);
         if may_watch && entry.watch.is_none() && !entry.is_immutable() {
             let stop = self.shutdown.child_token();
-            let (all, key, stopped) = (self.clone(), key.clone(), stop.clone());
+            let all = self.clone();
+            let key = key.clone();
+            let stopped = stop.clone();
             let follow = move || all.clone().follow(key.clone(), stopped.clone());
             tokio::spawn(::controller_runtime::panics::retrying("object-watch", follow));
             entry.watch = Some(stop.drop_guard());

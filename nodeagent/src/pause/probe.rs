@@ -134,7 +134,8 @@ mod tests {
     #[test]
     fn the_program_reports_the_steps_that_fail() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (program, report) = (dir.path().join("probe"), dir.path().join("report"));
+        let program = dir.path().join("probe");
+        let report = dir.path().join("report");
         std::fs::write(&program, PROGRAM).expect("a file");
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("an executable");
         // A process that another test starts can hold the file open for writing for a moment.

@@ -192,11 +192,9 @@ mod tests {
 
     #[test]
     fn a_report_holds_until_it_expires_or_its_stream_ends() {
-        let (health, start, device) = (
-            DeviceHealthCache::default(),
-            Instant::now(),
-            ("p".to_owned(), "d".to_owned()),
-        );
+        let health = DeviceHealthCache::default();
+        let start = Instant::now();
+        let device = ("p".to_owned(), "d".to_owned());
         let mut stream = health.stream("x.io");
         for (second, response, expected) in [
             (0, response(1, 0, ""), "Healthy"),
@@ -220,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_long_message_is_shortened_and_a_repeated_one_wakes_no_pod() {
-        let (health, now) = (DeviceHealthCache::default(), Instant::now());
+        let health = DeviceHealthCache::default();
+        let now = Instant::now();
         let mut stream = health.stream("x.io");
         stream.update(response(2, 0, &"°".repeat(600)), now);
         assert_eq!(

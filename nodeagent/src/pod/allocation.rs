@@ -67,10 +67,8 @@ impl PendingResizes {
     pub fn in_order(&self) -> Vec<Pod> {
         let mut all: Vec<&PendingResize> = self.pods.values().collect();
         all.sort_by_key(|wanted| {
-            let (before, after) = (
-                resources::totals(&wanted.allocated),
-                resources::totals(&wanted.pod),
-            );
+            let before = resources::totals(&wanted.allocated);
+            let after = resources::totals(&wanted.pod);
             let grows =
                 after.cpu_request > before.cpu_request || after.memory_request > before.memory_request;
             let priority = spec::spec(&wanted.pod).priority.unwrap_or(0);

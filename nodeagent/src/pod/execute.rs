@@ -106,7 +106,8 @@ impl PodSync {
     }
 
     async fn set_up(&self) -> Result<(), ActionFailed> {
-        let (options, pod) = (&self.shared.options, &self.pod);
+        let options = &self.shared.options;
+        let pod = &self.pod;
         let pod_dir = options.pod_dir(spec::uid(pod));
         let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
         let created = crate::tree::private_directory(&pod_dir).and_then(|()| std::fs::create_dir_all(&logs));
@@ -209,7 +210,8 @@ impl PodSync {
     }
 
     async fn run_sandbox(&self, attempt: u32) -> Result<(), ActionFailed> {
-        let (options, pod) = (&self.shared.options, &self.pod);
+        let options = &self.shared.options;
+        let pod = &self.pod;
         options.metrics.user_namespace(pod, false);
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
@@ -251,7 +253,8 @@ impl PodSync {
 
     async fn tear_down(&self) -> Result<(), ActionFailed> {
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
-        let (shared, uid) = (&self.shared, spec::uid(&self.pod));
+        let shared = &self.shared;
+        let uid = spec::uid(&self.pod);
         let released = Box::pin(async {
             grant::release(shared, uid).await?;
             claims::release(shared, uid).await?;
@@ -282,7 +285,8 @@ impl PodSync {
             self.memory.torn_down,
             "directories are removed only after the volumes are unmounted"
         );
-        let (options, pod) = (&self.shared.options, &self.pod);
+        let options = &self.shared.options;
+        let pod = &self.pod;
         cleanup::remove_logs(options, spec::uid(pod));
         let removed = volumes::remove(&options.pod_dir(spec::uid(pod)));
         if let Err(error) = removed {

@@ -81,7 +81,8 @@ pub async fn handler(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) ->
     {
         return Ok(handler.to_owned());
     }
-    let (client, classes) = (shared.objects.client(), ResourceType::of::<RuntimeClass>());
+    let client = shared.objects.client();
+    let classes = ResourceType::of::<RuntimeClass>();
     let class = request::within(request::SHORT, client.get::<RuntimeClass>(&classes, "", name)).await;
     let handler = class
         .map(|class| class.handler)

@@ -252,7 +252,8 @@ fn message_share(pod: &Pod) -> usize {
 
 fn read_end(path: &std::path::Path, max: usize) -> std::io::Result<String> {
     use std::io::{Read, Seek, SeekFrom};
-    let (mut file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+    let mut file = std::fs::File::open(path)?;
+    let mut bytes = Vec::new();
     let start = file.metadata()?.len().saturating_sub(max as u64);
     file.seek(SeekFrom::Start(start))?;
     file.take(max as u64).read_to_end(&mut bytes)?;
@@ -266,7 +267,8 @@ mod tests {
     #[test]
     fn a_termination_message_is_the_end_of_its_file_or_of_the_log() {
         let folder = tempfile::tempdir().expect("a directory");
-        let (file, log) = (folder.path().join("0"), folder.path().join("0.log"));
+        let file = folder.path().join("0");
+        let log = folder.path().join("0.log");
         std::fs::write(&log, "2026-07-01T10:00:00.000000000Z stdout F last\n").expect("written");
         let message = |policy: &str, exit_code| {
             let annotations = [(labels::TERMINATION_MESSAGE_POLICY.to_owned(), policy.to_owned())].into();

@@ -68,7 +68,9 @@ pub(super) fn situation(text: &str, remembered: &str) -> Situation {
 fn pod_of(text: &str, unstarted: &[&str]) -> Pod {
     let mut words = text.split(' ');
     let policy = words.next().expect("a policy");
-    let (mut init, mut main, mut added) = (Vec::new(), Vec::new(), Vec::new());
+    let mut init = Vec::new();
+    let mut main = Vec::new();
+    let mut added = Vec::new();
     for word in words {
         let (kind, name) = word.split_once(':').unwrap_or(("", word));
         let (name, resets) = name.strip_suffix('!').map_or((name, false), |name| (name, true));

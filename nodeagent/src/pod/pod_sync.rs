@@ -125,7 +125,8 @@ impl PodSync {
     /// Returns the path of the link under which log collectors find a container's log.
     pub fn log_link(&self, name: &str, id: &str) -> Option<std::path::PathBuf> {
         let dir = self.shared.options.log_links_dir.as_ref()?;
-        let (pod, namespace) = (spec::name(&self.pod), spec::namespace(&self.pod));
+        let pod = spec::name(&self.pod);
+        let namespace = spec::namespace(&self.pod);
         Some(dir.join(format!("{pod}_{namespace}_{name}-{id}.log")))
     }
 

@@ -20,7 +20,8 @@ type ResourceVector = [i128; 3];
 ///
 /// Guaranteed pods are chosen only for what all others cannot free, and burstable ones only for what is still missing then.
 pub fn victims(pod: &Pod, others: &[Arc<Pod>], capacity: NodeCapacity) -> Option<Vec<Arc<Pod>>> {
-    let (wanted, all) = (room(pod), [capacity.memory, capacity.cpu, capacity.pods as i128]);
+    let wanted = room(pod);
+    let all = [capacity.memory, capacity.cpu, capacity.pods as i128];
     let missing: ResourceVector = std::array::from_fn(|at| {
         let used: i128 = others.iter().map(|other| room(other)[at]).sum();
         if wanted[at] > 0 {
@@ -85,10 +86,8 @@ mod tests {
 
     /// `g500` is a guaranteed pod that requests 500m, `b500` a burstable one, `e0` one without requests, and `c500` a critical one.
     fn pod(name: &str) -> Arc<Pod> {
-        let (kind, amounts) = (
-            &name[..1],
-            json!({"cpu": format!("{}m", &name[1..]), "memory": "1"}),
-        );
+        let kind = &name[..1];
+        let amounts = json!({"cpu": format!("{}m", &name[1..]), "memory": "1"});
         let resources = match kind {
             "g" => json!({"limits": amounts, "requests": amounts}),
             "e" => json!({}),

@@ -56,10 +56,12 @@ impl VolumeRefresher {
         if !is_wanted {
             self.running = None;
         } else if self.running.is_none() {
-            let (task, stop) = (self.task.clone(), CancellationToken::new());
+            let task = self.task.clone();
+            let stop = CancellationToken::new();
             self.running = Some(stop.clone().drop_guard());
             tokio::spawn(panics::retrying("pod-volumes", move || {
-                let (task, stop) = (task.clone(), stop.clone());
+                let task = task.clone();
+                let stop = stop.clone();
                 async move {
                     stop.run_until_cancelled(task.run(&stop)).await;
                 }
@@ -128,7 +130,8 @@ impl RefreshTask {
 
     /// Reads what the next start of a container needs. After a restart of the agent, no start has read it yet.
     async fn read_ahead(&self, pod: &Pod) {
-        let (objects, owner) = (&self.shared.objects, (spec::uid(pod), spec::namespace(pod)));
+        let objects = &self.shared.objects;
+        let owner = (spec::uid(pod), spec::namespace(pod));
         let all: Vec<_> = spec::containers(pod)
             .map(|(_, container)| env::references(container))
             .collect();
@@ -160,6 +163,7 @@ async fn changes(desired: &mut watch::Receiver<DesiredPod>, old: &Pod) -> bool {
 
 /// Whether the downward API may give other files for the new pod.
 fn shows_otherwise(old: &Pod, new: &Pod) -> bool {
-    let (before, now) = (&old.metadata, &new.metadata);
+    let before = &old.metadata;
+    let now = &new.metadata;
     before.labels != now.labels || before.annotations != now.annotations || old.spec != new.spec
 }

@@ -142,7 +142,8 @@ pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
     };
-    let (old, new) = (tree(stored), tree(wanted));
+    let old = tree(stored);
+    let new = tree(wanted);
     let mut patch = Map::new();
     for (key, value) in &new {
         let before = old.get(key);

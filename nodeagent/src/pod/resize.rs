@@ -120,7 +120,8 @@ pub async fn run(round: &PodSync) {
 }
 
 async fn apply(round: &PodSync) -> Result<(), String> {
-    let (pod, cgroups) = (&round.pod, &round.shared.cgroups);
+    let pod = &round.pod;
+    let cgroups = &round.shared.cgroups;
     let outdated: Vec<_> = running(pod, &round.observed)
         .filter(|(_, running, wanted)| round.memory.sizes.get(&running.id) != Some(wanted))
         .collect();

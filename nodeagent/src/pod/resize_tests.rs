@@ -106,7 +106,8 @@ fn status(pod: &Pod, memory: &WorkerState, deferred: Option<&str>) -> Value {
     let of = |cpu: &str| -> PodStatus {
         json_tree::from_value(json!({"containerStatuses": [container(cpu)]})).expect("a valid status")
     };
-    let (old, mut new) = (of("1"), of("2"));
+    let old = of("1");
+    let mut new = of("2");
     let now = Timestamp::UNIX_EPOCH;
     resize::report(
         &mut new,

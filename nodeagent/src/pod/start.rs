@@ -51,9 +51,10 @@ impl StartFailure {
 
 /// Waits for the NetworkPolicies of a new sandbox. Static pods have to start without the API.
 async fn pass_gate(round: &PodSync, sandbox_id: &str) -> Result<(), String> {
-    let (Some(gate), metadata) = (&round.shared.options.network_gate, &round.pod.metadata) else {
+    let Some(gate) = &round.shared.options.network_gate else {
         return Ok(());
     };
+    let metadata = &round.pod.metadata;
     // The gate asks the API server. A sandbox with a container has passed it, so that a restart does not wait.
     let has_passed = round
         .observed
@@ -225,7 +226,8 @@ async fn create(
         .first()
         .map_or(0, |sandbox| sandbox.attempt);
     let cgroup_parent = round.shared.cgroups.parent(&round.pod);
-    let (dns, options) = (round.dns().config, &round.shared.options);
+    let dns = round.dns().config;
+    let options = &round.shared.options;
     let sandbox_config = sandbox::config(
         &round.pod,
         attempt_of_sandbox,
@@ -253,7 +255,8 @@ async fn with_hardware(
     container: &Container,
     mut config: ContainerConfig,
 ) -> Result<ContainerConfig, String> {
-    let (shared, pod) = (&round.shared, &round.pod);
+    let shared = &round.shared;
+    let pod = &round.pod;
     for device in container.volume_devices.iter().flatten() {
         let volume = spec::spec(pod)
             .volumes
@@ -547,7 +550,8 @@ async fn begin(
             .container(&round.pod, &container.name, severity, reason, message);
     };
     record(EventType::Normal, "Created", "Container created".into());
-    let (pauses, uid) = (&round.shared.pauses, spec::uid(&round.pod));
+    let pauses = &round.shared.pauses;
+    let uid = spec::uid(&round.pod);
     round.unless_cancelled(pauses.unlocked(uid)).await;
     if let Err(error) = round.shared.runtime.start_container(id.to_owned()).await {
         record(EventType::Warning, "Failed", format!("Error: {}", error.message));
@@ -626,7 +630,8 @@ fn link_log(round: &PodSync, name: &str, id: &str, attempt: u32) {
     let Some(link) = round.log_link(name, id) else {
         return;
     };
-    let (pod, options) = (&round.pod, &round.shared.options);
+    let pod = &round.pod;
+    let options = &round.shared.options;
     let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
     if let Some(parent) = link.parent() {
         let _ = std::fs::create_dir_all(parent);

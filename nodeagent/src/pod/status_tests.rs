@@ -17,7 +17,8 @@ use crate::model::waiting::ContainerWaiting;
 fn pod(text: &str) -> Pod {
     let mut words = text.split(' ');
     let policy = words.next().expect("a policy");
-    let (mut init, mut main) = (Vec::new(), Vec::new());
+    let mut init = Vec::new();
+    let mut main = Vec::new();
     for word in words {
         match word.split_once(':') {
             Some(("side", name)) => init.push(json!({"name": name, "restartPolicy": "Always"})),
@@ -486,7 +487,8 @@ fn readiness_gates_keep_a_pod_from_being_ready() {
     ] {
         pod.status = json_tree::from_value(json!({"conditions": [{"type": kind, "status": state}]}))
             .expect("a status");
-        let (inputs, now) = (ConditionInputs::default(), Timestamp::UNIX_EPOCH);
+        let inputs = ConditionInputs::default();
+        let now = Timestamp::UNIX_EPOCH;
         let all = conditions::conditions(&pod, &statuses("a ready"), "Running", inputs, &[], now);
         assert_eq!((all[2].type_.as_str(), all[2].status.as_str()), ("Ready", ready));
     }

@@ -210,7 +210,8 @@ impl Supervisor {
                     message,
                 })
             });
-        let (refused, victims) = (admitted.clone().err(), admitted.unwrap_or_default());
+        let refused = admitted.clone().err();
+        let victims = admitted.unwrap_or_default();
         if let Some(refused) = &refused {
             self.shared.recorder.pod(
                 &pod,
@@ -393,7 +394,8 @@ impl Supervisor {
             .write()
             .expect("no panic while held")
             .insert(uid.clone(), entry);
-        let (done, finished) = (handle.done.clone(), self.finished.0.clone());
+        let done = handle.done.clone();
+        let finished = self.finished.0.clone();
         let other = self.handles.insert(uid.clone(), handle);
         assert!(other.is_none(), "a pod has only one worker");
         tokio::spawn(async move {

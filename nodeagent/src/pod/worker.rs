@@ -126,10 +126,8 @@ pub async fn run(inputs: PodWorkerInputs) {
             () = inputs.shutdown.cancelled() => return,
         }
     }
-    let (name, mut attempts) = (
-        spec::full_name(&inputs.desired.borrow().pod),
-        PanicBackoff::of(COMPONENT),
-    );
+    let name = spec::full_name(&inputs.desired.borrow().pod);
+    let mut attempts = PanicBackoff::of(COMPONENT);
     while attempts
         .run(&name, Box::pin(run_worker(inputs.clone())))
         .await
@@ -423,10 +421,8 @@ impl PodWorker {
             return;
         }
         let stored = desired.pod.status.clone().unwrap_or_default();
-        let (object, version) = (
-            desired.object.clone(),
-            desired.pod.metadata.resource_version.clone(),
-        );
+        let object = desired.object.clone();
+        let version = desired.pod.metadata.resource_version.clone();
         let now = PodStatusReport {
             object,
             status: Some(self.status.clone()),
@@ -494,7 +490,8 @@ impl PodWorker {
             PodGoal::Run => SyncPodType::Sync,
             PodGoal::Stop | PodGoal::Forget => SyncPodType::Kill,
         };
-        let (grace, began) = (spec::grace_seconds(&pod), Instant::now());
+        let grace = spec::grace_seconds(&pod);
+        let began = Instant::now();
         self.round = Some(ActiveSync {
             handle,
             cancelled,

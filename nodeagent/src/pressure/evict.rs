@@ -79,13 +79,12 @@ impl Evictor<'_> {
         self.images_dir
             .iter()
             .for_each(|dir| self.shared.options.metrics.set_images_dir(dir));
-        let (settings, disk) = (
-            &self.shared.options.kubelet,
-            self.images_dir
-                .as_deref()
-                .and_then(file_system)
-                .unwrap_or_default(),
-        );
+        let settings = &self.shared.options.kubelet;
+        let disk = self
+            .images_dir
+            .as_deref()
+            .and_then(file_system)
+            .unwrap_or_default();
         let bytes = images::surplus(disk.capacity, disk.available, settings);
         let freed = self.collect(bytes).await;
         if let Some(message) = images::shortfall(bytes, freed) {
@@ -134,7 +133,8 @@ impl Evictor<'_> {
             let Some(disk) = file_system(path) else {
                 return false;
             };
-            let (space, inodes) = ((disk.available, disk.capacity), (disk.inodes_free, disk.inodes));
+            let space = (disk.available, disk.capacity);
+            let inodes = (disk.inodes_free, disk.inodes);
             let mut levels = SignalObservations::from([
                 (EvictionSignal::NodeSpace, space),
                 (EvictionSignal::NodeInodes, inodes),
@@ -218,9 +218,8 @@ impl Evictor<'_> {
                 .map(|(pod, (usage, _))| (pod, amount(usage.on(disks)), usage.containers))
                 .collect();
         }
-        let (cgroups, used) = (&self.shared.cgroups, |path| {
-            self.in_cgroup(path, signal).unwrap_or(0)
-        });
+        let cgroups = &self.shared.cgroups;
+        let used = |path| self.in_cgroup(path, signal).unwrap_or(0);
         let of_pod = |(pod, observed): ObservedPod| {
             let containers = observed
                 .running()
@@ -246,7 +245,8 @@ impl Evictor<'_> {
     }
 
     fn levels(&self) -> SignalObservations {
-        let (mut levels, facts) = (SignalObservations::new(), &self.shared.facts);
+        let mut levels = SignalObservations::new();
+        let facts = &self.shared.facts;
         let of_pods = self.in_cgroup(self.shared.cgroups.all(), EvictionSignal::Memory);
         let for_pods = facts.memory_bytes.saturating_sub(facts.reserved.memory_bytes);
         let memory = plan::memory_left(machine::available_memory(), for_pods, of_pods);

@@ -32,9 +32,11 @@ impl ImageGarbageCollector {
         pods: &PodTable,
         bytes: u64,
     ) -> Result<u64, RuntimeError> {
-        let (settings, now) = (&shared.options.kubelet, Timestamp::now());
+        let settings = &shared.options.kubelet;
+        let now = Timestamp::now();
         let archives = shared.images.archives.outcome();
-        let (images, mut needed) = (shared.runtime.images().await?, needed(shared, pods).await?);
+        let images = shared.runtime.images().await?;
+        let mut needed = needed(shared, pods).await?;
         needed.extend(archives.into_iter().flat_map(|known| known.ids.iter().cloned()));
         let unused = self.unused(images, &needed, settings, now);
         // The images of the archives are not known before their import has ended.
@@ -52,7 +54,8 @@ impl ImageGarbageCollector {
         settings: &KubeletConfiguration,
         now: Timestamp,
     ) -> Vec<UnusedImage> {
-        let (before, mut unused) = (std::mem::take(&mut self.0), BTreeSet::new());
+        let before = std::mem::take(&mut self.0);
+        let mut unused = BTreeSet::new();
         for image in images {
             let (seen, mut used) = before.get(&image.id).copied().unwrap_or((now, None));
             if image.pinned || needed.contains(&image.id) {

@@ -41,7 +41,8 @@ impl ThresholdHistory {
         settings: &KubeletConfiguration,
         now: Timestamp,
     ) -> Option<ThresholdBreach> {
-        let (before, mut urgent) = (std::mem::take(&mut self.since), None);
+        let before = std::mem::take(&mut self.since);
+        let mut urgent = None;
         let breached = std::mem::take(&mut self.breached);
         self.last
             .retain(|_, at| now.duration_since(*at) < settings.eviction_pressure_transition_period.0);
@@ -150,11 +151,13 @@ impl ThresholdBreach {
     /// The message of an evicted pod whose containers use these amounts, and the annotations of its event.
     pub fn explain(&self, pod: &Pod, containers: &[(String, u64)]) -> (String, BTreeMap<String, String>) {
         let resource = names(self.signal).1;
-        let (threshold, available) = (shown(self.threshold), shown(self.available));
+        let threshold = shown(self.threshold);
+        let available = shown(self.available);
         let mut message = format!(
             "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
         );
-        let (mut offenders, mut amounts) = (Vec::new(), Vec::new());
+        let mut offenders = Vec::new();
+        let mut amounts = Vec::new();
         for (name, used) in containers
             .iter()
             .filter(|_| matches!(resource, "memory" | "ephemeral-storage"))
@@ -165,7 +168,8 @@ impl ThresholdBreach {
             let requests = container.resources.as_ref().and_then(|own| own.requests.as_ref());
             let request = resources::whole(requests, resource).unwrap_or(0);
             if *used > request {
-                let (used, request) = (shown(*used), shown(request));
+                let used = shown(*used);
+                let request = shown(request);
                 message += &format!(
                     "Container {name} was using {used}, request is {request}, has larger consumption of {resource}. "
                 );
@@ -198,8 +202,8 @@ mod tests {
             "evictionHard": of("10"), "evictionSoft": of("20%"), "evictionSoftGracePeriod": of("30s"),
             "evictionMinimumReclaim": of("5"), "evictionPressureTransitionPeriod": "1m",
         });
-        let (settings, mut history): (KubeletConfiguration, _) =
-            (from_value(settings).unwrap(), ThresholdHistory::default());
+        let settings: KubeletConfiguration = from_value(settings).unwrap();
+        let mut history = ThresholdHistory::default();
         // Second, available of 100, the threshold that evicts, and whether the node has the condition.
         for (second, available, threshold, has_condition) in [
             (0, 20, None, false),

@@ -82,7 +82,8 @@ impl StorageMeter<'_> {
     /// What the pod uses, and upstream's message if that exceeds a limit.
     pub fn read(&self, pod: &Pod, observed: &RuntimePod) -> (PodStorageUsage, Option<StorageLimitExcess>) {
         let pod_dir = self.options.pod_dir(spec::uid(pod));
-        let (mut total, mut excess) = (self.shared_files(&pod_dir, observed), None::<String>);
+        let mut total = self.shared_files(&pod_dir, observed);
+        let mut excess = None::<String>;
         for (volume, limit) in on_disk(pod) {
             let Some(path) = crate::volumes::path(&pod_dir, volume) else {
                 continue;
@@ -127,7 +128,8 @@ impl StorageMeter<'_> {
                 RESOURCE,
             );
             if let Some(limit) = limit.filter(|limit| used.bytes > *limit) {
-                let (name, limit) = (&container.name, shown(limit));
+                let name = &container.name;
+                let limit = shown(limit);
                 let message =
                     format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ");
                 excess.get_or_insert((EvictionCause::ContainerLimit, message));
@@ -173,7 +175,8 @@ mod tests {
     fn excess(write: impl FnOnce(&Path)) -> Option<String> {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
-        (options.pods_dir, options.logs_dir) = (folder.path().to_owned(), folder.path().join("logs"));
+        options.pods_dir = folder.path().to_owned();
+        options.logs_dir = folder.path().join("logs");
         for directory in [SCRATCH, "pods/u/containers/c", "sandboxes/s"] {
             std::fs::create_dir_all(folder.path().join(directory)).expect("created");
         }

@@ -74,7 +74,8 @@ pub(super) async fn run(shared: &AgentContext, pods: &PodTable) {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        let (gauge, began) = (VolumeDiskMeter::new(shared).await, Instant::now());
+        let gauge = VolumeDiskMeter::new(shared).await;
+        let began = Instant::now();
         while began.elapsed() < ROUND {
             let is_short = || gauge.read().is_short();
             if is_short() {
@@ -159,10 +160,12 @@ impl VolumeUsageMonitor<'_> {
 
     /// Returns whether the directory has grown.
     async fn measure(&mut self, place: &Dataset, had_writers: bool) -> bool {
-        let (path, began) = (Path::new(ROOT).join(place.files()), Instant::now());
+        let path = Path::new(ROOT).join(place.files());
+        let began = Instant::now();
         let count = move || disk::count(&path, u64::MAX).unwrap_or_else(|(counted, _)| counted);
         let used = tokio::task::spawn_blocking(count).await.unwrap_or_default();
-        let (took, answer) = (began.elapsed(), deleted::volume(self.shared, &place.volume).await);
+        let took = began.elapsed();
+        let answer = deleted::volume(self.shared, &place.volume).await;
         let is_known = answer.is_ok();
         let last = self.measured.remove(place);
         let (size, claim) = match answer {
@@ -172,10 +175,8 @@ impl VolumeUsageMonitor<'_> {
                 .and_then(|last| last.usage.size.zip(last.claim.clone()))
                 .unzip(),
         };
-        let (usage, warned) = (
-            VolumeUse { used, size },
-            last.as_ref().and_then(|last| last.warned),
-        );
+        let usage = VolumeUse { used, size };
+        let warned = last.as_ref().and_then(|last| last.warned);
         let measurement = Measurement {
             usage,
             claim,
@@ -193,10 +194,8 @@ impl VolumeUsageMonitor<'_> {
     fn warn(&mut self, place: &Dataset, writers: &[Arc<Pod>]) -> Option<String> {
         let last = self.measured.get_mut(place)?;
         let size = last.usage.size.filter(|size| last.usage.used.bytes > *size)?;
-        let (claim, used) = (
-            &last.claim.as_ref()?.1,
-            shown(last.usage.used.bytes.next_multiple_of(1 << 20)),
-        );
+        let claim = &last.claim.as_ref()?.1;
+        let used = shown(last.usage.used.bytes.next_multiple_of(1 << 20));
         let excess = format!(
             "The claim {claim} holds {used}, which exceeds its size of {}.",
             shown(size)

@@ -389,7 +389,8 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        let (host, path) = ("127.0.0.1".to_owned(), "/a/b".to_owned());
+        let host = "127.0.0.1".to_owned();
+        let path = "/a/b".to_owned();
         HttpRequest {
             purpose: RequestPurpose::Probe,
             https: false,

@@ -37,7 +37,8 @@ pub struct ProbeWorker {
 impl ProbeWorker {
     /// Probes at once if the specification, the labels or the annotations have changed.
     pub fn on_pod(&mut self, pod: &Arc<Pod>) {
-        let (old, new) = (&self.pod.metadata, &pod.metadata);
+        let old = &self.pod.metadata;
+        let new = &pod.metadata;
         if (old.generation, &old.labels, &old.annotations) != (new.generation, &new.labels, &new.annotations)
         {
             self.hurry.notify_one();
@@ -73,7 +74,8 @@ pub struct ProbeWorkerInputs {
 }
 
 pub fn spawn(assignment: ProbeWorkerInputs) -> ProbeWorker {
-    let (pod, hurry) = (Arc::clone(&assignment.pod), Arc::new(Notify::new()));
+    let pod = Arc::clone(&assignment.pod);
+    let hurry = Arc::new(Notify::new());
     let hurried = Arc::clone(&hurry);
     let start = move || run(assignment.clone(), Arc::clone(&hurried));
     ProbeWorker {
@@ -137,7 +139,8 @@ async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
     .await;
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    let (mut series, mut reported) = (ResultRun::default(), None);
+    let mut series = ResultRun::default();
+    let mut reported = None;
     loop {
         tokio::select! {
          _ = ticks.tick() => {}

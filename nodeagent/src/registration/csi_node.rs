@@ -38,10 +38,8 @@ pub async fn follow_limits(shared: &AgentContext) {
         .await
         .map(drop)
         .ok();
-    let (drivers, source) = (
-        Cache::<TypedObject<CSIDriver>>::new(),
-        WatchSource::all(&ResourceType::of::<CSIDriver>()),
-    );
+    let drivers = Cache::<TypedObject<CSIDriver>>::new();
+    let source = WatchSource::all(&ResourceType::of::<CSIDriver>());
     let watch = drivers.follow(shared.objects.client().clone(), source, CancellationToken::new());
     let updates = async {
         let mut asked = BTreeMap::<String, Instant>::new();
@@ -86,14 +84,13 @@ pub async fn update_limit(shared: &AgentContext, driver: &str) {
 
 async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -> Result<(), kube::Error> {
     let _guard = shared.locks.lock(IDS).await;
-    let (resource, name) = (ResourceType::of::<CSINode>(), shared.options.node_name.as_str());
+    let resource = ResourceType::of::<CSINode>();
+    let name = shared.options.node_name.as_str();
     let Some(stored) = shared.objects.tree(&resource, "", name).await? else {
         return Ok(());
     };
-    let (mut drivers, limit) = (
-        list_at(&stored, "spec.drivers").to_vec(),
-        entry(driver, facts)["allocatable"].take(),
-    );
+    let mut drivers = list_at(&stored, "spec.drivers").to_vec();
+    let limit = entry(driver, facts)["allocatable"].take();
     match drivers
         .iter_mut()
         .find(|entry| entry["name"] == driver && entry["allocatable"] != limit)
@@ -137,8 +134,10 @@ pub(super) async fn set(
     facts: Option<StorageNode>,
 ) -> Result<(), kube::Error> {
     let _guard = shared.locks.lock(IDS).await;
-    let (client, name) = (shared.objects.client(), shared.options.node_name.as_str());
-    let (nodes, resource) = (ResourceType::of::<Node>(), ResourceType::of::<CSINode>());
+    let client = shared.objects.client();
+    let name = shared.options.node_name.as_str();
+    let nodes = ResourceType::of::<Node>();
+    let resource = ResourceType::of::<CSINode>();
     let stored = shared.objects.tree(&resource, "", name).await?;
     let old = stored
         .as_ref()

@@ -31,7 +31,8 @@ const ABSENCE_MAX: Duration = Duration::from_secs(30);
 /// Runs until it is dropped.
 pub async fn run(shared: &AgentContext) {
     let directory = shared.options.pods_dir.join(DIRECTORIES[0]);
-    let (mut known, mut followed) = (BTreeMap::new(), FuturesUnordered::new());
+    let mut known = BTreeMap::new();
+    let mut followed = FuturesUnordered::new();
     let mut ticks = tokio::time::interval(SCAN_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -177,7 +178,8 @@ async fn withdraw(shared: &AgentContext, plugin: &Identity) -> Result<(), kube::
         csi_node::set(shared, &plugin.name, None).await?;
     }
     if plugin.kind == CLAIMS {
-        let (client, slices) = (shared.objects.client(), ResourceType::of::<ResourceSlice>());
+        let client = shared.objects.client();
+        let slices = ResourceType::of::<ResourceSlice>();
         let own = format!("spec.nodeName={}", shared.options.node_name);
         for slice in client
             .list::<Value>(&slices, "", &[("fieldSelector", &own)])

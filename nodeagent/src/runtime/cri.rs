@@ -388,7 +388,8 @@ impl ContainerRuntime for CriClient {
             "/runtime.v1.RuntimeService/ExecSync",
             request,
             |answer: api::ExecSyncResponse| {
-                let (stdout, stderr) = (answer.stdout.to_vec(), answer.stderr.to_vec());
+                let stdout = answer.stdout.to_vec();
+                let stderr = answer.stderr.to_vec();
                 Ok(ExecOutput {
                     exit_code: answer.exit_code,
                     stdout,
@@ -571,7 +572,9 @@ impl ContainerRuntime for CriClient {
 
 #[tokio::test(start_paused = true)]
 async fn each_failed_subscription_causes_one_list_and_a_silent_one_none() {
-    let (events, attempts, mut lists) = (EventStreamState::default(), std::cell::Cell::new(0), 0);
+    let events = EventStreamState::default();
+    let attempts = std::cell::Cell::new(0);
+    let mut lists = 0;
     let repeating = repeat(&events, || async {
         match attempts.replace(attempts.get() + 1) {
             0 | 1 => panic!("an injected fault"),

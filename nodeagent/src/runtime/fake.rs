@@ -356,7 +356,8 @@ impl ContainerRuntime for FakeRuntime {
 
     fn run_sandbox(&self, config: api::PodSandboxConfig, handler: String) -> RuntimeFuture<'_, String> {
         self.apply(|state| {
-            let (id, now) = (state.id("sandbox"), state.tick());
+            let id = state.id("sandbox");
+            let now = state.tick();
             state.calls.push("run sandbox".into());
             state.handler = handler;
             state.sandboxes.insert(id.clone(), (config, true, now));
@@ -395,7 +396,8 @@ impl ContainerRuntime for FakeRuntime {
         _: api::PodSandboxConfig,
     ) -> RuntimeFuture<'_, String> {
         self.apply(|state| {
-            let (id, now) = (state.id("container"), state.tick());
+            let id = state.id("container");
+            let now = state.tick();
             let held = FakeContainer {
                 sandbox,
                 config,
@@ -480,7 +482,8 @@ impl ContainerRuntime for FakeRuntime {
     fn resize_container(&self, id: String, limits: api::LinuxContainerResources) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             let name = state.container(&id)?.name().to_owned();
-            let (shares, quota) = (limits.cpu_shares, limits.cpu_quota);
+            let shares = limits.cpu_shares;
+            let quota = limits.cpu_quota;
             let memory = limits.memory_limit_in_bytes;
             state.calls.push(format!(
                 "resize {name}: shares {shares}, quota {quota}, memory {memory}"

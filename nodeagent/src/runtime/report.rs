@@ -85,7 +85,8 @@ impl RuntimeReport {
                 .and_then(|text| serde_json::from_str(text).ok())
                 .unwrap_or_default()
         };
-        let (config, cni) = (detail("config"), detail("cniconfig"));
+        let config = detail("config");
+        let cni = detail("cniconfig");
         // containerd 1 lists its handlers in its configuration only.
         let handlers = match status.runtime_handlers.is_empty() {
             true => config["containerd"]["runtimes"]
@@ -232,10 +233,8 @@ mod tests {
 
     #[test]
     fn what_a_runtime_does_not_say_is_no_problem() {
-        let (silent, ours) = (
-            RuntimeReport::of(&StatusResponse::default()),
-            Path::new("/no/net.d"),
-        );
+        let silent = RuntimeReport::of(&StatusResponse::default());
+        let ours = Path::new("/no/net.d");
         assert_eq!(
             (
                 silent.missing_plugins(),

@@ -99,7 +99,8 @@ pub struct DelegatedAuth {
 
 impl DelegatedAuth {
     pub fn new(client: Client, node: &str) -> Self {
-        let (users, decisions) = (ExpiringCache(Mutex::default()), ExpiringCache(Mutex::default()));
+        let users = ExpiringCache(Mutex::default());
+        let decisions = ExpiringCache(Mutex::default());
         DelegatedAuth {
             client,
             node: node.to_owned(),

@@ -54,7 +54,8 @@ pub async fn serve(
             "only the servers of the cluster use the blobs of this node",
         ));
     };
-    let (keeper, (parts, body)) = (&peers.keeper, request.into_parts());
+    let keeper = &peers.keeper;
+    let (parts, body) = request.into_parts();
     let invalid =
         |name: &str| HttpRefusal::bad_request(format!("the parameter {name} is missing or invalid"));
     let text = |name: &str| query.get(name).ok_or_else(|| invalid(name));

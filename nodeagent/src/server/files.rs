@@ -29,7 +29,8 @@ pub async fn files(
     path: Option<Path<String>>,
 ) -> Result<Response, HttpRefusal> {
     let path = path.map(|Path(path)| path).unwrap_or_default();
-    let (logs, wanted) = (agent.shared.options.logs_dir.clone(), path.clone());
+    let logs = agent.shared.options.logs_dir.clone();
+    let wanted = path.clone();
     let search = tokio::task::spawn_blocking(move || find(logs.parent().unwrap_or(&logs), &wanted));
     match search.await.map_err(io::Error::other)? {
         Ok(PathContent::Folder(names)) => {

@@ -121,10 +121,8 @@ impl AgentServer {
             shutdown.clone(),
         ));
         let router = router::router(RunningAgent { shared, pods, orders });
-        let (anonymous, authenticated) = (
-            share_of_files(ANONYMOUS_MAX, 8),
-            share_of_files(AUTHENTICATED_MAX, 4),
-        );
+        let anonymous = share_of_files(ANONYMOUS_MAX, 8);
+        let authenticated = share_of_files(AUTHENTICATED_MAX, 4);
         let connections = ConnectionTracker::authenticating("node agent", anonymous, authenticated);
         loop {
             let accepted = tokio::select! {
@@ -219,7 +217,8 @@ async fn serve(
     };
     let own = connection.clone();
     let answer = move |request| {
-        let (answering, connection) = (answer(router.clone(), identity.clone(), request), own.clone());
+        let answering = answer(router.clone(), identity.clone(), request);
+        let connection = own.clone();
         async move {
             let response = answering.await;
             // A client with a token counts by its address.

@@ -121,10 +121,8 @@ fn choose(
             .map(|(_, id)| id.to_owned())
     };
     let status = status.cloned().unwrap_or_default();
-    let (state, last) = (
-        status.state.unwrap_or_default(),
-        status.last_state.unwrap_or_default(),
-    );
+    let state = status.state.unwrap_or_default();
+    let last = status.last_state.unwrap_or_default();
     let last_id = last.terminated.as_ref().and_then(|end| id_of(&end.container_id));
     if previous {
         return last_id

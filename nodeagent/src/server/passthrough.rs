@@ -98,7 +98,8 @@ async fn carry(client: ClientIo, runtime: UpgradedConnection) {
         has_ended: false,
     };
     let link = SpdyConnection::new(runtime.stream, runtime.early);
-    let ((mut from, mut to), (pings, unanswered)) = (tokio::io::split(client), mpsc::channel(PINGS_MAX));
+    let (mut from, mut to) = tokio::io::split(client);
+    let (pings, unanswered) = mpsc::channel(PINGS_MAX);
     if link
         .carry(
             carry_in(&mut from, &link, pings),

@@ -102,7 +102,8 @@ async fn tunnel(socket: ChannelSocket, upgraded: UpgradedConnection) -> io::Resu
         }
     };
     let outwards = async {
-        let (mut bytes, mut sent_bytes) = (upgraded.early, 0);
+        let mut bytes = upgraded.early;
+        let mut sent_bytes = 0;
         loop {
             if !bytes.is_empty() {
                 let chunk = bytes.split_to(bytes.len().min(CHUNK)).freeze();
@@ -138,7 +139,8 @@ async fn carry(
     let mut inputs = Vec::new();
     for (index, port) in ports.into_iter().enumerate() {
         let channel = u8::try_from(2 * index).map_err(|_| io::Error::other("too many ports"))?;
-        let (port_text, request_id) = (port.to_string(), index.to_string());
+        let port_text = port.to_string();
+        let request_id = index.to_string();
         let headers = |kind| {
             [
                 ("streamtype", kind),

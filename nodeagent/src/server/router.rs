@@ -76,10 +76,8 @@ async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Reques
     let Some(identity) = identity else {
         return unauthorized();
     };
-    let (verb, names) = (
-        access::verb(request.method()),
-        access::subresources(request.uri().path()),
-    );
+    let verb = access::verb(request.method());
+    let names = access::subresources(request.uri().path());
     let allowed = identity.has_full_access() || {
         match access.allows(&identity, verb, &names).await {
             Ok(allowed) => allowed,
@@ -95,7 +93,8 @@ async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Reques
         }
     };
     if !allowed {
-        let (name, names) = (&identity.name, names.join(" "));
+        let name = &identity.name;
+        let names = names.join(" ");
         let message =
             format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{names}])");
         return HttpRefusal::new(StatusCode::FORBIDDEN, message).into_response();

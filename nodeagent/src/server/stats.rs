@@ -64,7 +64,8 @@ pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Re
         _ => Some(images(&shared).await?),
     };
     let read = tokio::task::spawn_blocking(move || {
-        let (options, memory) = (&shared.options, shared.facts.memory_bytes);
+        let options = &shared.options;
+        let memory = shared.facts.memory_bytes;
         let details = images.map(|images| SummaryDetails {
             images,
             sizes: options.metrics.sizes(),
@@ -90,10 +91,8 @@ pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
         .active()
         .into_iter()
         .filter(|(_, observed)| observed.running().next().is_some());
-    let (shared, pods) = (
-        Arc::clone(&agent.shared),
-        Vec::from_iter(running.map(|(pod, _)| pod)),
-    );
+    let shared = Arc::clone(&agent.shared);
+    let pods = Vec::from_iter(running.map(|(pod, _)| pod));
     let read = async {
         // At most one thread waits for a file server.
         let guard = agent.shared.locks.lock("volume-stats").await;

@@ -321,7 +321,8 @@ pub fn known_figures(
     if volumes::datasets::has_image(&place) {
         return file_system(&Path::new(ROOT).join(place.files()));
     }
-    let (VolumeUse { used, size }, disk) = (*sizes.volumes()?.get(&place)?, file_system(path)?);
+    let VolumeUse { used, size } = *sizes.volumes()?.get(&place)?;
+    let disk = file_system(path)?;
     Some(FsStats {
         capacity: size?,
         available: size?.saturating_sub(used.bytes).min(disk.available),
@@ -352,14 +353,13 @@ mod tests {
 
     #[test]
     fn the_summary_has_upstreams_fields() {
-        let (fixture, folder) = (
-            CgroupFixture::new(CgroupDriver::Cgroupfs),
-            tempfile::tempdir().expect("a temporary directory"),
-        );
+        let fixture = CgroupFixture::new(CgroupDriver::Cgroupfs);
+        let folder = tempfile::tempdir().expect("a temporary directory");
         fixture.add("/", 9_000_000, 3000);
         fixture.add("/kubepods/besteffort/podu", 2_000_000, 1100);
         fixture.add("/kubepods/besteffort/podu/id-a", 1_500_000, 1000);
-        let (pods, rates) = ([pod()], CpuRates::default());
+        let pods = [pod()];
+        let rates = CpuRates::default();
         let source = UsageSource {
             cgroups: &fixture.cgroups,
             pods: &pods,
@@ -419,10 +419,8 @@ mod tests {
 
     #[test]
     fn a_pod_has_the_volumes_that_belong_to_it() {
-        let (fixture, folder) = (
-            CgroupFixture::new(CgroupDriver::Cgroupfs),
-            tempfile::tempdir().expect("a directory"),
-        );
+        let fixture = CgroupFixture::new(CgroupDriver::Cgroupfs);
+        let folder = tempfile::tempdir().expect("a directory");
         let (pod, observed) = pod();
         let mut pod = pod.as_ref().clone();
         let volumes = json!([
@@ -440,11 +438,9 @@ mod tests {
         }
         let disk = volumes::path(&options.pod_dir("u"), &volumes[1]).expect("a path");
         pod.spec.as_mut().expect("a specification").volumes = Some(volumes);
-        let (pods, rates, sizes) = (
-            [(pod.into(), observed)],
-            CpuRates::default(),
-            DiskUsageCache::default(),
-        );
+        let pods = [(pod.into(), observed)];
+        let rates = CpuRates::default();
+        let sizes = DiskUsageCache::default();
         sizes.report(
             &disk,
             FsStats {

@@ -140,7 +140,8 @@ impl StreamTranslator {
                 .find(|(own, _)| *own == stream)
                 .map(|(_, channel)| channel)
         };
-        let (mut status, mut unreported) = (Vec::new(), 0);
+        let mut status = Vec::new();
+        let mut unreported = 0;
         loop {
             let next = tokio::select! {
                 () = self.has_passed_input.notified() => {

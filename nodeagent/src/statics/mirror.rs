@@ -138,7 +138,8 @@ pub async fn run(shared: Arc<AgentContext>, views: SharedMirrorView, shutdown: C
 }
 
 async fn execute(shared: &AgentContext, action: &MirrorAction) -> Result<(), kube::Error> {
-    let (client, pods) = (shared.objects.client(), ResourceType::of::<Pod>());
+    let client = shared.objects.client();
+    let pods = ResourceType::of::<Pod>();
     match action {
         MirrorAction::Create(pod) => {
             let node: Node = client

@@ -161,7 +161,9 @@ pub fn write(source: &UsageSource<'_>, out: &mut MetricsPage) {
             labels("", path, "", "", Some(usage.pod)),
         ));
         for (container, measured) in &usage.containers {
-            let (name, image, id) = (&container.name, &container.image, &container.id);
+            let name = &container.name;
+            let image = &container.image;
+            let id = &container.id;
             let path = measured.path.as_deref().unwrap_or_default();
             let labels = labels(name, path, image, id, Some(usage.pod));
             let started = container
@@ -289,7 +291,8 @@ mod tests {
         let path = "/kubepods/besteffort/podu";
         fixture.add(path, 2_000_000, 1100);
         fixture.add(&format!("{path}/id-a"), 1_500_000, 1000);
-        let (pods, rates) = ([pod()], CpuRates::default());
+        let pods = [pod()];
+        let rates = CpuRates::default();
         let mut out = MetricsPage::default();
         write(
             &UsageSource {

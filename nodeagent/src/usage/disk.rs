@@ -170,7 +170,8 @@ mod tests {
     #[test]
     fn a_size_is_reused_for_a_minute() {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let (sizes, now) = (DiskUsageCache::default(), Instant::now());
+        let sizes = DiskUsageCache::default();
+        let now = Instant::now();
         std::fs::create_dir(folder.path().join("a")).expect("created");
         std::fs::write(folder.path().join("a/b"), [1; 5000]).expect("written");
         let first = sizes.of(folder.path(), now).expect("a size");

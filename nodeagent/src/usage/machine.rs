@@ -63,7 +63,8 @@ fn parse_cpu(text: &str) -> Option<CpuStats> {
         .collect();
     let of = |columns: &[usize]| columns.iter().filter_map(|at| times.get(*at)).sum::<u64>() * TICK;
     // user, nice, system, idle, iowait, irq, softirq, steal
-    let (user, system) = (of(&[0, 1]), of(&[2, 5, 6]));
+    let user = of(&[0, 1]);
+    let system = of(&[2, 5, 6]);
     Some(CpuStats {
         total: user + system,
         user,

@@ -119,7 +119,8 @@ impl<'a> UsageSource<'a> {
         };
         let locate = |controller: &str| self.cgroups.directory(controller, &path);
         let files = CgroupFiles(&locate);
-        let (cpu, memory) = (files.cpu(), files.memory());
+        let cpu = files.cpu();
+        let memory = files.memory();
         let pressure = ["cpu", "memory", "io"].map(|resource| files.pressure(resource));
         CgroupUsage {
             cpu,
@@ -159,7 +160,8 @@ mod tests {
             for (path, cpu) in [(all, 3), (of_pod, 2), (of_container, 1)] {
                 fixture.add(path, cpu, 1000);
             }
-            let (pods, rates) = ([pod()], CpuRates::default());
+            let pods = [pod()];
+            let rates = CpuRates::default();
             let source = UsageSource {
                 cgroups: &fixture.cgroups,
                 pods: &pods,

@@ -43,7 +43,8 @@ impl MountStatsCache {
     ) -> Option<FsStats> {
         if self.begin(path, now) {
             let (sender, ended) = mpsc::channel::<()>();
-            let (mounted, own) = (self.clone(), path.to_owned());
+            let mounted = self.clone();
+            let own = path.to_owned();
             // The process would wait for a thread of the runtime when it stops.
             let thread = std::thread::Builder::new()
                 .name("statfs".to_owned())
@@ -99,8 +100,10 @@ mod tests {
     /// Each request for the summary left a thread behind, until the runtime had none for the agent's records.
     #[test]
     fn a_volume_that_hangs_takes_one_thread_and_hides_no_other_volume() {
-        let (mounted, now) = (MountStatsCache::default(), Instant::now());
-        let (dead, other) = (Path::new("/dead"), Path::new("/other"));
+        let mounted = MountStatsCache::default();
+        let now = Instant::now();
+        let dead = Path::new("/dead");
+        let other = Path::new("/other");
         let figures = |used: u64| {
             Some(FsStats {
                 used,

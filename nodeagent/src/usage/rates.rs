@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_rate_needs_two_readings() {
-        let (rates, start) = (CpuRates::default(), Instant::now());
+        let rates = CpuRates::default();
+        let start = Instant::now();
         let read = |seconds, times: &[(&str, u64)]| {
             let times = times.iter().map(|(path, total)| ((*path).to_owned(), *total));
             rates.update(times, start + Duration::from_secs(seconds));
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn only_the_first_requests_after_a_pause_wait_for_their_readings() {
-        let (demand, start) = (RecentUsageRequests::default(), Instant::now());
+        let demand = RecentUsageRequests::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(!demand.lasts(start));
         assert_eq!(

@@ -185,7 +185,8 @@ mod tests {
         fixture.add("/", 9_000_000, 3000);
         fixture.add("/kubepods/besteffort/podu", 2_000_000, 1100);
         fixture.add("/kubepods/besteffort/podu/id-a", 1_500_000, 1000);
-        let (pods, rates) = ([pod()], CpuRates::default());
+        let pods = [pod()];
+        let rates = CpuRates::default();
         let source = UsageSource {
             cgroups: &fixture.cgroups,
             pods: &pods,

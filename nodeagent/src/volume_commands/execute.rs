@@ -81,7 +81,8 @@ impl VolumeCommandExecutor {
     /// Executes the order of a stream, which must be that of a server.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite) {
         let work = |order: VolumeCommand, mut link: CommandStream| async move {
-            let (lost, mut pause) = (link.lost.clone(), None);
+            let lost = link.lost.clone();
+            let mut pause = None;
             let result = lost
                 .run_until_cancelled(Box::pin(self.execute(order, &mut link, &mut pause)))
                 .await;
@@ -119,7 +120,8 @@ impl VolumeCommandExecutor {
         };
         match order {
             VolumeCommand::Backup(sources) => {
-                let (_turn, _guards) = (self.turn_to_back_up(&subject).await, self.exclude(&subject).await);
+                let _turn = self.turn_to_back_up(&subject).await;
+                let _guards = self.exclude(&subject).await;
                 self.back_up(link, sources, pause.insert(VolumePause::new(subject).await?))
                     .await
             }
@@ -128,7 +130,8 @@ impl VolumeCommandExecutor {
                 key,
                 snapshot,
             } => {
-                let (_turn, _guards) = (turn(&self.restores).await, self.exclude(&subject).await);
+                let _turn = turn(&self.restores).await;
+                let _guards = self.exclude(&subject).await;
                 self.fill(link, &subject, &target, |files| WorkerJob::Restore {
                     files,
                     key,
@@ -151,7 +154,8 @@ impl VolumeCommandExecutor {
                 work(link, &job(source(&opened, Some(pause))), PauseOwner::Node(pause)).await
             }
             VolumeCommand::SendKept { place, changed } => {
-                let (_turn, _guards) = (turn(&self.senders).await, self.exclude(&subject).await);
+                let _turn = turn(&self.senders).await;
+                let _guards = self.exclude(&subject).await;
                 let opened = self.open_kept(&subject, &place, changed).await?;
                 let job = WorkerJob::Send {
                     source: source(&opened, None),
@@ -176,10 +180,8 @@ impl VolumeCommandExecutor {
                     limit: RECEIVERS_MAX,
                     what: "incoming volumes",
                 };
-                let (_turn, _guards) = (
-                    self.receivers.try_acquire().map_err(|_| busy)?,
-                    self.exclude(&subject).await,
-                );
+                let _turn = self.receivers.try_acquire().map_err(|_| busy)?;
+                let _guards = self.exclude(&subject).await;
                 self.fill(link, &subject, &target, |files| WorkerJob::Receive { files })
                     .await
             }
@@ -246,7 +248,8 @@ impl VolumeCommandExecutor {
         sources: Vec<BackupSource>,
         pause: &mut VolumePause,
     ) -> Result<VolumeCommandOutcome, VolumeCommandError> {
-        let (mut volumes, mut all) = (Vec::new(), Vec::new());
+        let mut volumes = Vec::new();
+        let mut all = Vec::new();
         for BackupSource { place, key, tags } in sources {
             let opened = self.open(&place).await?;
             volumes.push(BackupVolume {
@@ -353,11 +356,10 @@ impl VolumeCommandExecutor {
         subject: &PauseTarget,
         place: &Dataset,
     ) -> Result<DatasetLock<'_>, VolumeCommandError> {
-        let (lock, directory) = (datasets::lock(&self.shared, place).await, place.directory());
-        let (client, volumes) = (
-            self.shared.objects.client(),
-            ResourceType::of::<PersistentVolume>(),
-        );
+        let lock = datasets::lock(&self.shared, place).await;
+        let directory = place.directory();
+        let client = self.shared.objects.client();
+        let volumes = ResourceType::of::<PersistentVolume>();
         match within(SHORT, client.get::<Value>(&volumes, "", &place.volume)).await {
             Ok(volume) if Dataset::of(&volume).as_ref() == Some(place) => {
                 return Err(VolumeCommandError::Named { directory });

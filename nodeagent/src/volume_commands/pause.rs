@@ -91,7 +91,8 @@ struct FreezeGuard {
 impl PauseTarget {
     /// The uids of the pods that have the data of one of the volumes.
     pub(super) async fn uids(&self) -> Result<BTreeSet<String>, VolumeCommandError> {
-        let (shared, places) = (Arc::clone(&self.shared), self.places.clone());
+        let shared = Arc::clone(&self.shared);
+        let places = self.places.clone();
         let search = move || {
             places
                 .iter()
@@ -213,7 +214,9 @@ async fn run(
     held: oneshot::Sender<()>,
     released: CancellationToken,
 ) -> Result<PauseReport, VolumeCommandError> {
-    let (shared, mut members, mut report) = (subject.shared.as_ref(), Vec::new(), PauseReport::default());
+    let shared = subject.shared.as_ref();
+    let mut members = Vec::new();
+    let mut report = PauseReport::default();
     let images: Vec<FreezableMount> = subject
         .places
         .iter()
@@ -227,7 +230,8 @@ async fn run(
             locks.push(datasets::lock(shared, place).await);
         }
         for uid in subject.uids().await? {
-            let (_guard, pod) = (shared.pauses.lock(&uid).await, subject.pods.get(&uid));
+            let _guard = shared.pauses.lock(&uid).await;
+            let pod = subject.pods.get(&uid);
             let freezer = shared.cgroups.freezer(&uid);
             members.push(PausedPod {
                 uid,

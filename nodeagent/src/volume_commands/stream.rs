@@ -45,8 +45,8 @@ pub(super) async fn serve<F: Future<Output = Result<VolumeCommandOutcome, Volume
     else {
         return;
     };
-    let ((to_server, outgoing), (to_worker, for_worker)) =
-        (mpsc::channel(OUTGOING_MAX), mpsc::channel(INCOMING_MAX));
+    let (to_server, outgoing) = mpsc::channel(OUTGOING_MAX);
+    let (to_worker, for_worker) = mpsc::channel(INCOMING_MAX);
     let link = CommandStream {
         to_server: to_server.clone(),
         for_worker,

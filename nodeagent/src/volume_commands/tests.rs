@@ -85,10 +85,8 @@ fn changes(place: &Dataset) -> [VolumeCommand; 5] {
 #[tokio::test]
 async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
     let bench = VolumeFixture::new().await;
-    let (named, used) = (
-        Dataset::parse("pvc-test_named").unwrap(),
-        bench.give_copy("u", "pvc-test_used"),
-    );
+    let named = Dataset::parse("pvc-test_named").unwrap();
+    let used = bench.give_copy("u", "pvc-test_used");
     let mut volume =
         json!({ "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } } });
     named.assign(&mut volume, "elsewhere");
@@ -129,10 +127,8 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
 
 #[tokio::test]
 async fn a_late_order_does_not_bring_back_the_data_of_a_deleted_claim() {
-    let (bench, place) = (
-        VolumeFixture::new().await,
-        Dataset::parse("pvc-test_first").unwrap(),
-    );
+    let bench = VolumeFixture::new().await;
+    let place = Dataset::parse("pvc-test_first").unwrap();
     let mut volume = json!({
         "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } },
         "spec": { "claimRef": { "uid": "a" }, "persistentVolumeReclaimPolicy": "Delete" },

@@ -142,7 +142,8 @@ fn link_names(
     }
     for entry in std::fs::read_dir(dir.join(level))? {
         let entry = entry?;
-        let (name, kind) = (level.join(entry.file_name()), entry.file_type()?);
+        let name = level.join(entry.file_name());
+        let kind = entry.file_type()?;
         if kept.contains(&name) && !kind.is_symlink() {
             if kind.is_dir() {
                 link_names(dir, &name, payload, points)?;
@@ -274,7 +275,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let read = || std::fs::read_to_string(dir.path().join("a"));
         write(dir.path(), &payload(&[("a", "old")]), Timestamp::UNIX_EPOCH).expect("written");
-        let (later, mut seen) = (Timestamp::constant(1, 0), String::new());
+        let later = Timestamp::constant(1, 0);
+        let mut seen = String::new();
         let prepare = || read().map(|text| seen = text);
         super::write(
             dir.path(),

@@ -113,7 +113,8 @@ pub fn pods_with(shared: &AgentContext, place: &Dataset) -> std::io::Result<BTre
 }
 
 async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
-    let (pod, files) = (request.pod, files(&request));
+    let pod = request.pod;
+    let files = files(&request);
     if files.is_mounted()? {
         holders::adopt(&request, &claim_name(pod, request.volume)).await?;
         return if request.is_update {
@@ -124,7 +125,8 @@ async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
     }
     files.convert()?;
     let (claim, volume) = bound_volume(&request).await?;
-    let (spec, place) = (&volume["spec"], Dataset::of(&volume));
+    let spec = &volume["spec"];
+    let place = Dataset::of(&volume);
     // A volume of the default class counts as used, and must have its directory, when a pod that names it has run.
     if place.is_none() && !spec::needed_volumes(pod).any(|needed| needed.name == request.volume.name) {
         return Ok(());
@@ -173,10 +175,8 @@ async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
 /// An operation locks the volume, and then asks the node which pods have the `Dataset`. That question takes the lock of that
 /// data, so either it finds the record of this pod, or the pod finds the volume locked.
 async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(), VolumeError> {
-    let (files, lock) = (
-        files(&request),
-        datasets::lock(request.context.shared, place).await,
-    );
+    let files = files(&request);
+    let lock = datasets::lock(request.context.shared, place).await;
     let (claim, volume) = bound_volume(&request).await?;
     check_copy(&volume, place)?;
     check_node(request.context.shared, &volume["spec"]).await?;
@@ -202,7 +202,9 @@ async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(),
 
 /// Sets up a device, or a volume that a storage driver mounts.
 async fn linked(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
-    let (files, spec, name) = (files(&request), &volume["spec"], str_at(volume, "metadata.name"));
+    let files = files(&request);
+    let spec = &volume["spec"];
+    let name = str_at(volume, "metadata.name");
     // The link tells an expansion whether the pod has had the volume before.
     let request = VolumeSetupRequest {
         path: &files.file(ClaimFact::Link),
@@ -228,7 +230,8 @@ async fn linked(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) 
 
 /// Mounts a volume on `request.path`, unless another volume of the pod with the same claim has done that.
 async fn mounted(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
-    let (spec, name) = (&volume["spec"], str_at(volume, "metadata.name"));
+    let spec = &volume["spec"];
+    let name = str_at(volume, "metadata.name");
     if spec["nfs"].is_object() {
         return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), request.path).await;
     }
@@ -245,7 +248,9 @@ async fn mounted(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value)
 
 /// Mounts a volume of the type local.
 async fn of_node(request: VolumeSetupRequest<'_>, spec: &Value) -> Result<(), VolumeError> {
-    let (source, is_read_only, files) = (source(spec)?, only_reads(&request), files(&request));
+    let source = source(spec)?;
+    let is_read_only = only_reads(&request);
+    let files = files(&request);
     let named = Path::new(&source.path);
     let has_file_system = may_hang(|| named.metadata()).is_ok_and(|file| file.file_type().is_block_device());
     if !has_file_system {
@@ -315,7 +320,8 @@ fn files<'a>(request: &VolumeSetupRequest<'a>) -> ClaimFiles<'a> {
 }
 
 fn mount_point(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
-    let (plugin, name) = (layout::plugin(&volume["spec"]), str_at(volume, "metadata.name"));
+    let plugin = layout::plugin(&volume["spec"]);
+    let name = str_at(volume, "metadata.name");
     let mut own = spec::spec(request.pod).volumes.iter().flatten();
     let is_contested =
         plugin != layout::LOCAL && own.any(|own| own.name == name && layout::plugin(&json!(own)) == plugin);
@@ -327,10 +333,8 @@ fn with_claim<'a>(
     request: &VolumeSetupRequest<'_>,
     pod: &'a Pod,
 ) -> impl Iterator<Item = &'a Spec> + use<'a> {
-    let (claim, volumes) = (
-        claim_name(request.pod, request.volume),
-        spec::spec(pod).volumes.iter().flatten(),
-    );
+    let claim = claim_name(request.pod, request.volume);
+    let volumes = spec::spec(pod).volumes.iter().flatten();
     volumes.filter(move |volume| ClaimVolume.matches(volume) && claim_name(pod, volume) == claim)
 }
 
@@ -353,11 +357,9 @@ fn has_mounted(request: &VolumeSetupRequest<'_>, pod: &Pod) -> bool {
 
 /// The claim and the volume that it is bound to.
 async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value), VolumeError> {
-    let (objects, pod, name) = (
-        &request.context.shared.objects,
-        request.pod,
-        claim_name(request.pod, request.volume),
-    );
+    let objects = &request.context.shared.objects;
+    let pod = request.pod;
+    let name = claim_name(request.pod, request.volume);
     let claim = objects
         .required(
             &ResourceType::of::<PersistentVolumeClaim>(),
@@ -365,10 +367,8 @@ async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value)
             &name,
         )
         .await?;
-    let (phase, unbound) = (
-        str_at(&claim, "status.phase"),
-        ClaimError::NotBound { claim: name.clone() },
-    );
+    let phase = str_at(&claim, "status.phase");
+    let unbound = ClaimError::NotBound { claim: name.clone() };
     if phase == "Lost" || str_at(&claim, "spec.volumeName").is_empty() {
         return Err(unbound.into());
     }
@@ -432,7 +432,8 @@ fn check_copy(volume: &Value, place: &Dataset) -> Result<(), ClaimError> {
 }
 
 fn check_mode(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<(), VolumeError> {
-    let (name, mode) = (&request.volume.name, str_at(volume, "volumeMode"));
+    let name = &request.volume.name;
+    let mode = str_at(volume, "volumeMode");
     let wrong = spec::containers(request.pod).find_map(|(_, container)| match mode {
         "Block" => container
             .volume_mounts
@@ -533,7 +534,8 @@ mod tests {
     #[tokio::test]
     async fn the_claim_of_a_local_directory_grows_while_it_is_mounted() {
         let bench = VolumeFixture::new().await;
-        let (source, pod_dir) = (bench.folder.path(), bench.shared.options.pod_dir("u"));
+        let source = bench.folder.path();
+        let pod_dir = bench.shared.options.pod_dir("u");
         // The first link stands for the mount.
         for record in [ClaimFact::HostPath, ClaimFact::Source] {
             ClaimFiles {
@@ -561,11 +563,9 @@ mod tests {
         objects["claim"]["spec"]["volumeName"] = "pvc-test".into();
         objects["volume"]["metadata"] = json!({ "name": "pvc-test", "annotations": { directories::PROVISIONED_BY: directories::PROVISIONER } });
         first.assign(&mut objects["volume"], "a");
-        let (mut locked, mut replaced, mut moved) = (
-            objects["volume"].clone(),
-            objects["volume"].clone(),
-            objects["volume"].clone(),
-        );
+        let mut locked = objects["volume"].clone();
+        let mut replaced = objects["volume"].clone();
+        let mut moved = objects["volume"].clone();
         locked["metadata"]["annotations"][LOCK] = "move-1".into();
         second.assign(&mut replaced, "a");
         first.assign(&mut moved, "b");
@@ -651,10 +651,8 @@ mod tests {
     #[tokio::test]
     async fn a_claim_is_refused_unless_it_is_bound_and_fits_the_pod() {
         let bench = VolumeFixture::new().await;
-        let (absent, file) = (
-            bench.folder.path().join("absent"),
-            bench.folder.path().join("file"),
-        );
+        let absent = bench.folder.path().join("absent");
+        let file = bench.folder.path().join("file");
         std::fs::write(&file, "").expect("a file");
         let ephemeral = json!({ "name": "v", "ephemeral": {} });
         let device = json!([{ "name": "a", "volumeDevices": [{ "name": "v", "devicePath": "/v" }] }]);

@@ -122,7 +122,8 @@ pub fn write(
         Some(group) => ownership::change_group(path, group, ownership::GroupAccess::ReadOnly),
         None => Ok(()),
     };
-    let (pod, name) = (request.pod, &request.volume.name);
+    let pod = request.pod;
+    let name = &request.volume.name;
     nested::create(pod, name, path, payload).map_err(VolumeError::io("create the mount points in", path))?;
     let written = atomic::write(
         path,

@@ -116,7 +116,8 @@ impl DatasetLock<'_> {
     /// Returns the directory to mount into a pod. The caller keeps the lock until that mount exists. `writer` is the pod,
     /// unless it only reads.
     pub async fn open_for_pod(&self, volume: &Value, writer: Option<&Pod>) -> Result<PathBuf, VolumeError> {
-        let (path, own) = (self.directory.files(), volume.clone());
+        let path = self.directory.files();
+        let own = volume.clone();
         if self.directory.place.copy.is_some() {
             self.provide(volume).await?;
         } else {
@@ -157,7 +158,8 @@ impl DatasetLock<'_> {
                 .map_err(VolumeError::io("open", &copy.path()))
                 .and_then(|_| copy.stage())
         });
-        let (place, bytes) = (&self.directory.place, datasets::bytes(volume));
+        let place = &self.directory.place;
+        let bytes = datasets::bytes(volume);
         match stage.await? {
             DatasetStage::Absent
                 if place.copy.as_deref() == Some(FIRST) && annotation(volume, USED).is_none() =>
@@ -438,15 +440,14 @@ pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
     } else {
         tokio::fs::read(mountinfo::PATH).await?
     };
-    let (mounts, mut result) = (Arc::new(Vec::from_iter(mountinfo::parse(&table))), Ok(()));
+    let mounts = Arc::new(Vec::from_iter(mountinfo::parse(&table)));
+    let mut result = Ok(());
     for place in places {
         let Some(copy) = lock(shared, &place).now_or_never() else {
             continue;
         };
-        let (mounts, is_unbuilt) = (
-            Arc::clone(&mounts),
-            files.contains(&format!("{NEW}{}", place.directory())),
-        );
+        let mounts = Arc::clone(&mounts);
+        let is_unbuilt = files.contains(&format!("{NEW}{}", place.directory()));
         let swept = copy.run(move |copy| {
             if is_unbuilt {
                 copy.remove_unbuilt()?;

@@ -49,7 +49,8 @@ pub fn payload(
     items: Option<&[DownwardAPIVolumeFile]>,
     mode: i32,
 ) -> Result<VolumePayload, VolumeContentError> {
-    let (pod, downward_values) = (request.pod, request.context.downward_values);
+    let pod = request.pod;
+    let downward_values = request.context.downward_values;
     let mut payload = VolumePayload::new();
     for item in items.unwrap_or_default() {
         let text = match (&item.field_ref, &item.resource_field_ref) {

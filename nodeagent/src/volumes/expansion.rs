@@ -119,7 +119,8 @@ pub(super) async fn await_ending_pods(
     }
     let shared = request.context.shared;
     let own = format!("spec.nodeName={}", shared.options.node_name);
-    let (resource, namespace) = (ResourceType::of::<Pod>(), spec::namespace(request.pod));
+    let resource = ResourceType::of::<Pod>();
+    let namespace = spec::namespace(request.pod);
     let listed = shared
         .objects
         .client()
@@ -303,10 +304,8 @@ async fn report(shared: &AgentContext, claim: &Value, status: Value) -> Result<S
         str_at(claim, "metadata.name"),
         "status",
     );
-    let (client, claims) = (
-        shared.objects.client(),
-        ResourceType::of::<PersistentVolumeClaim>(),
-    );
+    let client = shared.objects.client();
+    let claims = ResourceType::of::<PersistentVolumeClaim>();
     let written = within(LONG, client.patch(&claims, place, PatchKind::Merge, &patch)).await;
     written
         .map(|claim| claim.metadata.resource_version)

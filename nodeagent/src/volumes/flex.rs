@@ -72,7 +72,8 @@ pub(super) async fn mount(
     source: &Value,
     name: &str,
 ) -> Result<(), VolumeError> {
-    let (shared, path) = (request.context.shared, request.path);
+    let shared = request.context.shared;
+    let path = request.path;
     if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
         return Ok(());
     }

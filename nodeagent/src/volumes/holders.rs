@@ -28,7 +28,8 @@ impl StateRecord for HoldRecord {
 
 impl HoldRecord {
     fn of(claim: &Value, volume: &Value) -> HoldRecord {
-        let (spec, mut names) = (&volume["spec"], disk::links(&volume["spec"]));
+        let spec = &volume["spec"];
+        let mut names = disk::links(&volume["spec"]);
         names.push(claim_name(
             str_at(claim, "metadata.namespace"),
             str_at(claim, "metadata.name"),
@@ -67,11 +68,9 @@ pub(super) async fn acquire(
     (claim, volume): (&Value, &Value),
     has_mounted: impl Fn(&Pod) -> bool,
 ) -> Result<(), VolumeError> {
-    let (shared, uid, record) = (
-        request.context.shared,
-        spec::uid(request.pod),
-        HoldRecord::of(claim, volume),
-    );
+    let shared = request.context.shared;
+    let uid = spec::uid(request.pod);
+    let record = HoldRecord::of(claim, volume);
     if shared.state.get::<HoldRecord>(&key(request))?.is_some() {
         return Ok(());
     }
@@ -80,7 +79,8 @@ pub(super) async fn acquire(
     }
     if record.is_exclusive {
         let own = format!("spec.nodeName={}", shared.options.node_name);
-        let (resource, namespace) = (ResourceType::of::<Pod>(), spec::namespace(request.pod));
+        let resource = ResourceType::of::<Pod>();
+        let namespace = spec::namespace(request.pod);
         let pods = shared
             .objects
             .client()

@@ -148,7 +148,8 @@ impl ClaimFiles<'_> {
         is_contested: bool,
     ) -> Result<PathBuf, VolumeError> {
         let directory = volumes_dir(self.pod_dir, plugin);
-        let (usual, other) = (directory.join(volume), directory.join(format!("{volume}~claim")));
+        let usual = directory.join(volume);
+        let other = directory.join(format!("{volume}~claim"));
         let is_earlier = (is_mounted(&usual)? || usual.is_symlink()) && !self.is_recorded(&usual)?;
         let path = if is_contested || is_earlier { other } else { usual };
         self.set(ClaimFact::Mount, &path)?;
@@ -363,10 +364,8 @@ mod tests {
                 0
             );
         }
-        let (disk, earlier) = (
-            json!({ "name": "d", "fc": {} }),
-            volumes_dir(folder.path(), EARLIER_DISKS),
-        );
+        let disk = json!({ "name": "d", "fc": {} });
+        let earlier = volumes_dir(folder.path(), EARLIER_DISKS);
         assert_eq!(
             inline(folder.path(), EARLIER_DISKS, &disk),
             volumes_dir(folder.path(), FC).join("d")
@@ -378,9 +377,8 @@ mod tests {
     #[test]
     fn a_pod_has_a_copy_until_it_is_released() {
         let folder = tempfile::tempdir().expect("a directory");
-        let (place, pod_dir) = (Dataset::parse("pvc-a_first").expect("valid"), |uid| {
-            folder.path().join(uid)
-        });
+        let place = Dataset::parse("pvc-a_first").expect("valid");
+        let pod_dir = |uid| folder.path().join(uid);
         // One directory stands for the source and for the bind mount of an earlier version.
         let source = volumes_dir(&pod_dir("earlier"), LOCAL).join("v");
         for directory in [&source, &volumes_dir(&pod_dir("other"), LOCAL).join("v")] {

@@ -222,7 +222,8 @@ async fn set_up_each(
     is_update: bool,
 ) -> Result<(), MountFailure> {
     volumes.sort_by_key(|volume| !is_generated(volume));
-    let (mut result, used) = (Ok(()), AtomicUsize::new(0));
+    let mut result = Ok(());
+    let used = AtomicUsize::new(0);
     for volume in volumes {
         match set_up_one(context, pod, volume, &PayloadBudget::new(&used), is_update).await {
             Err(failure) if failure.is_attach_limit() && !is_update => return Err(failure),

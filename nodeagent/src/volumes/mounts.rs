@@ -70,7 +70,8 @@ pub fn bind_fd(source: &std::os::fd::OwnedFd, target: &Path) -> Result<(), Volum
 
 /// Applies `options` to a bind mount, and keeps the restrictions that it has. A failure removes the mount.
 pub fn restrict(path: &Path, options: &[&str]) -> Result<(), VolumeError> {
-    let (wanted, preferred) = (restrictions(options), named(options, PREFERENCES));
+    let wanted = restrictions(options);
+    let preferred = named(options, PREFERENCES);
     if (wanted | preferred).is_empty() {
         return Ok(());
     }

@@ -121,7 +121,8 @@ fn adapt(volume: &Path, point: &Path, is_file: bool) -> io::Result<()> {
 /// Creates the missing directories of a point, and returns its type. It follows no link to the files, and returns `None` if the
 /// way leads through one: a running container may have its mount there.
 fn make(volume: &Path, point: &Path) -> io::Result<Option<fs::FileType>> {
-    let (mut path, mut found) = (volume.to_owned(), None::<fs::FileType>);
+    let mut path = volume.to_owned();
+    let mut found = None::<fs::FileType>;
     for name in point {
         if found.is_some_and(|kind| !kind.is_dir()) {
             return Ok(None);

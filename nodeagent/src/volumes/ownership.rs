@@ -65,7 +65,8 @@ async fn apply_policy(path: &Path, pod: &Pod, files: Arc<AtomicU64>) -> io::Resu
         .security_context
         .as_ref()
         .and_then(|context| context.fs_group_change_policy.as_deref());
-    let (path, trusts_top) = (path.to_owned(), policy == Some("OnRootMismatch"));
+    let path = path.to_owned();
+    let trusts_top = policy == Some("OnRootMismatch");
     let change = move || {
         let top = std::fs::metadata(&path)?;
         let is_done = trusts_top && i64::from(top.gid()) == group && top.mode() & 0o2770 == 0o2770;
@@ -254,7 +255,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_change_is_reported_after_half_a_minute_and_then_every_minute() {
-        let (files, texts) = (AtomicU64::new(7), std::cell::RefCell::new(Vec::new()));
+        let files = AtomicU64::new(7);
+        let texts = std::cell::RefCell::new(Vec::new());
         for (seconds, count) in [(29, 0), (31, 1), (151, 3)] {
             texts.take();
             let reports = report_progress(Path::new("/v"), &files, |text| texts.borrow_mut().push(text));

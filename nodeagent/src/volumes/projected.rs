@@ -95,7 +95,9 @@ async fn certificate(
     projection: &PodCertificateProjection,
     mode: i32,
 ) -> Result<VolumePayload, VolumeContentError> {
-    let (pod, shared, now) = (request.pod, request.context.shared, request.context.now);
+    let pod = request.pod;
+    let shared = request.context.shared;
+    let now = request.context.now;
     let source = CertificateSource {
         node: &shared.options.node_name,
         pod,

@@ -62,7 +62,9 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
         is_busy: false,
         resized: None,
     };
-    let (mut node, mut has_failed, mut reporter) = (None, false, VolumeDiskReporter::default());
+    let mut node = None;
+    let mut has_failed = false;
+    let mut reporter = VolumeDiskReporter::default();
     loop {
         let pause = if std::mem::take(&mut reclaimer.is_busy) {
             PAUSE_BUSY
@@ -100,14 +102,16 @@ impl Reclaimer<'_> {
     async fn sync_node(&mut self, node: &Node) -> io::Result<()> {
         let annotation = |key: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(key));
         let names = annotation(UNUSED).map_or("", String::as_str).split(',');
-        let (mut open, mut result) = (Vec::new(), Ok(()));
+        let mut open = Vec::new();
+        let mut result = Ok(());
         for name in names.filter(|name| rules::is_name(name)) {
             let answered = set_aside(self.shared, name).await;
             self.is_busy |= answered.is_ok();
             open.extend((!matches!(answered, Ok(true))).then_some(name));
             result = result.and(answered.map(drop));
         }
-        let (unused, deleted) = ((!open.is_empty()).then(|| open.join(",")), listing().await?);
+        let unused = (!open.is_empty()).then(|| open.join(","));
+        let deleted = listing().await?;
         let copies = deleted::copies().await?;
         if [unused.as_ref(), deleted.as_ref(), copies.as_ref()]
             != [UNUSED, KEPT, kept::COPIES].map(annotation)
@@ -158,7 +162,8 @@ impl Reclaimer<'_> {
         if all.is_empty() {
             return result;
         }
-        let (age, now) = (age(self.shared).await?, Timestamp::now().as_second());
+        let age = age(self.shared).await?;
+        let now = Timestamp::now().as_second();
         for deleted in all {
             let by_date = Duration::from_secs(u64::try_from(now.saturating_sub(deleted.since)).unwrap_or(0));
             let (seen, at_first) = *self

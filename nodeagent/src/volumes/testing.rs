@@ -48,20 +48,19 @@ pub fn objects(mut source: Value) -> Value {
 
 impl VolumeFixture {
     pub async fn new() -> VolumeFixture {
-        let (api, folder) = (api::Api::new(), tempfile::tempdir().expect("a directory"));
+        let api = api::Api::new();
+        let folder = tempfile::tempdir().expect("a directory");
         api.put("/api/v1/nodes", json!({ "metadata": { "name": "node-a" } }));
         let mut options = AgentOptions::new("node-a", [192, 0, 2, 1].into());
         options.pods_dir = folder.path().join("kubelet");
         options.logs_dir = folder.path().join("pods");
         options.cgroup_root = String::new();
         std::fs::create_dir_all(options.pods_dir.join("plugins_registry")).expect("a directory");
-        let (client, rules) = (
-            api.client(),
-            PodRules {
-                default: |_| (),
-                validate: |_| Ok(()),
-            },
-        );
+        let client = api.client();
+        let rules = PodRules {
+            default: |_| (),
+            validate: |_| Ok(()),
+        };
         let runtime = Arc::new(FakeRuntime::with_images(&["box:1"]));
         let shared = crate::shared(client, runtime.clone(), options, rules, &CancellationToken::new()).await;
         VolumeFixture {

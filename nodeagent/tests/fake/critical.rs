@@ -15,7 +15,9 @@ fn requesting(name: &str, cpu: &Value, priority: i32) -> Value {
 #[test]
 fn a_critical_pod_starts_after_the_pod_that_makes_room_has_stopped() {
     single_threaded().block_on(async {
-        let (bench, critical, little) = (Bench::new(), 2_000_001_000, json!("100m"));
+        let bench = Bench::new();
+        let critical = 2_000_001_000;
+        let little = json!("100m");
         let agent = bench.start();
         bench.api.put(PODS, pod("modest", "Always", &["modest"]));
         bench.until("modest", "it runs", is_ready).await;

@@ -71,8 +71,10 @@ fn a_pod_that_the_controllers_have_failed_stops_and_stays_failed() {
 #[test]
 fn a_restart_asks_neither_for_the_runtime_class_nor_for_network_policies() {
     single_threaded().block_on(async {
-        let (bench, passes) = (Bench::new(), Arc::new(AtomicUsize::new(0)));
-        let (mut options, counter) = (bench.options(), Arc::clone(&passes));
+        let bench = Bench::new();
+        let passes = Arc::new(AtomicUsize::new(0));
+        let mut options = bench.options();
+        let counter = Arc::clone(&passes);
         options.network_gate = Some(nodeagent::NetworkGate(Arc::new(move |_, _, _| {
             counter.fetch_add(1, Ordering::Relaxed);
             Box::pin(async { Ok(()) })
@@ -98,7 +100,8 @@ fn a_restart_asks_neither_for_the_runtime_class_nor_for_network_policies() {
 fn the_files_of_earlier_containers_and_pods_are_removed() {
     single_threaded().block_on(async {
         let bench = Bench::new();
-        let (options, path) = (bench.options(), format!("{PODS}/web"));
+        let options = bench.options();
+        let path = format!("{PODS}/web");
         let orphan = options.logs_dir.join("default_gone_1234");
         std::fs::create_dir_all(orphan.join("a")).expect("created");
         let uid = bench.api.put(PODS, pod("web", "Always", &["a"]))["metadata"]["uid"].clone();

@@ -36,7 +36,8 @@ fn each_container_fails_on_its_own() {
         containers[3]["readinessProbe"] = command("early");
         bench.api.put(PODS, web);
         let options = bench.options();
-        let (metrics, agent) = (options.metrics.clone(), bench.start_with(options));
+        let metrics = options.metrics.clone();
+        let agent = bench.start_with(options);
         bench
             .until_dump("sandbox ready, b#0 running, c#0 exited(143), d#0 exited(143)")
             .await;
@@ -70,11 +71,13 @@ fn each_container_fails_on_its_own() {
 #[test]
 fn an_ending_pod_is_probed_only_for_readiness_and_can_be_hurried() {
     single_threaded().block_on(async {
-        let (bench, path) = (Bench::new(), format!("{PODS}/web"));
+        let bench = Bench::new();
+        let path = format!("{PODS}/web");
         let mut web = pod("web", "Always", &["a"]);
         let container = &mut web["spec"]["containers"][0];
         container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 3600}}});
-        (container["livenessProbe"], container["readinessProbe"]) = (command("alive"), command("ready"));
+        container["livenessProbe"] = command("alive");
+        container["readinessProbe"] = command("ready");
         bench.api.put(PODS, web);
         let agent = bench.start();
         bench.until("web", "the pod is ready", is_ready).await;
@@ -159,7 +162,8 @@ fn a_dead_sandbox_is_replaced_without_the_api() {
         let service = json!({"metadata": {"name": "shop"}, "spec": {"clusterIP": "10.96.0.9", "ports": [{"port": 80}]}});
         bench.api.put("/api/v1/namespaces/default/services", service);
         let mut web = pod("web", "Always", &["a"]);
-        (web["metadata"]["uid"], web["spec"]["enableServiceLinks"]) = (json!("u"), json!(true));
+        web["metadata"]["uid"] = json!("u");
+        web["spec"]["enableServiceLinks"] = json!(true);
         bench.api.put(PODS, web);
         let logs = bench.options().logs_dir.join("default_web_u/a");
         std::fs::create_dir_all(&logs).expect("created");
@@ -288,7 +292,8 @@ fn a_pod_continues_after_the_stopped_sandbox_of_a_kubelet() {
 fn the_start_and_the_end_of_a_pod_list_only_that_pod() {
     const COUNT: u64 = 20;
     single_threaded().block_on(async {
-        let (bench, began) = (Bench::new(), std::time::Instant::now());
+        let bench = Bench::new();
+        let began = std::time::Instant::now();
         let agent = bench.start();
         for name in (0..COUNT).map(|number| format!("job-{number}")) {
             bench.api.put(PODS, pod(&name, "Never", &["a"]));

@@ -303,7 +303,8 @@ fn an_agent_that_has_stopped_has_closed_its_port() {
         drop(free);
         for _ in 0..30 {
             let mut options = bench.options();
-            (options.listen, options.tls) = (address, Some(tls.clone()));
+            options.listen = address;
+            options.tls = Some(tls.clone());
             let stop = CancellationToken::new();
             let stopping = async {
                 while TcpStream::connect(address).is_err() {

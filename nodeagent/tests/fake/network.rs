@@ -15,10 +15,8 @@ fn no_container_is_created_before_the_gate_agrees() {
             Box::pin(async move { Err(format!("{pod} {}", addresses.len())) })
         })));
         bench.api.put(PODS, pod("p", "Always", &["a"]));
-        let (agent, waiting) = (
-            bench.start_with(options),
-            json!({"reason": "NetworkNotReady", "message": "default/p 1"}),
-        );
+        let agent = bench.start_with(options);
+        let waiting = json!({"reason": "NetworkNotReady", "message": "default/p 1"});
         bench
             .until("p", "it waits", |pod| {
                 pod["status"]["containerStatuses"][0]["state"]["waiting"] == waiting
@@ -38,7 +36,8 @@ fn a_node_of_a_cloud_waits_to_be_initialized() {
             ..bench.options()
         };
         bench.api.put(PODS, pod("p", "Always", &["a"]));
-        let (address, agent) = (options.node_ip.to_string(), bench.start_with(options));
+        let address = options.node_ip.to_string();
+        let agent = bench.start_with(options);
         bench.until("p", "it runs", is_ready).await;
         let node = bench
             .api

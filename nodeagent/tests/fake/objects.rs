@@ -198,14 +198,18 @@ fn an_update_that_waits_for_the_server_delays_no_container() {
             json!({"metadata": {"name": "raw"}, "spec": spec}),
         );
         // The update reads the claim for each volume, so that it takes several time limits to fail.
-        let (mut web, names) = (pod("web", "Always", &["a"]), ["b", "c", "d", "e"]);
+        let mut web = pod("web", "Always", &["a"]);
+        let names = ["b", "c", "d", "e"];
         web["spec"]["volumes"] =
             json!(names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": "raw"}})));
         web["spec"]["containers"][0]["volumeDevices"] =
             json!(names.map(|name| json!({"name": name, "devicePath": format!("/{name}")})));
         bench.api.put(PODS, web);
-        let (hangs, waiting) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
-        let (client, switch, count) = (bench.api.client(), Arc::clone(&hangs), Arc::clone(&waiting));
+        let hangs = Arc::<AtomicBool>::default();
+        let waiting = Arc::<AtomicUsize>::default();
+        let client = bench.api.client();
+        let switch = Arc::clone(&hangs);
+        let count = Arc::clone(&waiting);
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let is_held = switch.load(Relaxed) && request.uri().path().contains("persistentvolumeclaims");
             count.fetch_add(is_held.into(), Relaxed);
@@ -218,7 +222,8 @@ fn an_update_that_waits_for_the_server_delays_no_container() {
                 }
             }
         });
-        let (client, stop) = (kube::Client::new(service, "default"), CancellationToken::new());
+        let client = kube::Client::new(service, "default");
+        let stop = CancellationToken::new();
         let rules = super::rules::POD_RULES;
         let agent = tokio::spawn(nodeagent::run_with(
             client,

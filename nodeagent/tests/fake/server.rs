@@ -21,7 +21,8 @@ pub(super) struct ServedAgent {
 
 impl ServedAgent {
     pub(super) async fn start() -> Self {
-        let (bench, pki) = (Bench::new(), Pki::new());
+        let bench = Bench::new();
+        let pki = Pki::new();
         let mut options = bench.options();
         options.listen = "127.0.0.1:0".parse().expect("an address");
         options.tls = Some(pki.server());
@@ -121,7 +122,8 @@ fn only_the_api_server_and_masters_are_served() {
 fn only_a_server_itself_gives_orders() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
-        let (own, upgrade) = ("kontiki-relay: node-a\r\n", "upgrade: kontiki-volumes.v1\r\n");
+        let own = "kontiki-relay: node-a\r\n";
+        let upgrade = "upgrade: kontiki-volumes.v1\r\n";
         for (who, headers, expected) in [
             (Some(API_SERVER), upgrade.to_owned(), "403"),
             (
@@ -172,10 +174,8 @@ fn tokens_are_checked_by_the_api_server() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
         let ask = |path: &str, token: &str| {
-            let (request, header) = (
-                format!("GET {path}"),
-                format!("authorization: Bearer {token}\r\n"),
-            );
+            let request = format!("GET {path}");
+            let header = format!("authorization: Bearer {token}\r\n");
             let served = &served;
             async move { served.ask_with(None, &request, &header).await }
         };

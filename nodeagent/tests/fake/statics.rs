@@ -41,7 +41,8 @@ impl Folder {
 }
 
 async fn until_calls(bench: &Bench, expected: &[&str]) {
-    let (begun, mut calls) = (Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut calls = Vec::new();
     while calls != expected {
         assert!(
             begun.elapsed() < Duration::from_secs(20),

@@ -184,7 +184,8 @@ async fn session(served: &ServedAgent, path: &str, is_websocket: bool) -> (Clien
 /// Writes output until all buffers up to the client are full, then the status, and closes as containerd does.
 async fn fill_and_exit(mut runtime: Spdy<TcpStream>) -> usize {
     sockopt::set_socket_send_buffer_size(&runtime.0, 64 << 10).expect("a small buffer");
-    let (mut unsent, mut bytes) = (BytesMut::new(), 0);
+    let mut unsent = BytesMut::new();
+    let mut bytes = 0;
     loop {
         runtime.2.encode(&data(STDOUT, vec![7; CHUNK]), &mut unsent);
         bytes += CHUNK;

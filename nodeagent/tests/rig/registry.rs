@@ -45,13 +45,12 @@ impl Registry {
         let serving = registry.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (registry, tls) = (serving.clone(), tls.clone());
+                let registry = serving.clone();
+                let tls = tls.clone();
                 let answer =
                     move |request| std::future::ready(Ok::<_, Infallible>(registry.answer(&request)));
-                let (service, http) = (
-                    hyper::service::service_fn(answer),
-                    hyper::server::conn::http1::Builder::new(),
-                );
+                let service = hyper::service::service_fn(answer);
+                let http = hyper::server::conn::http1::Builder::new();
                 tokio::spawn(async move {
                     match tls {
                         Some(tls) => {
@@ -123,14 +122,13 @@ impl Registry {
             .lock()
             .expect("lock")
             .push((request.uri().to_string(), login.clone()));
-        let (response, file) = (
-            Response::builder(),
-            self.files
-                .lock()
-                .expect("lock")
-                .get(request.uri().path())
-                .cloned(),
-        );
+        let response = Response::builder();
+        let file = self
+            .files
+            .lock()
+            .expect("lock")
+            .get(request.uri().path())
+            .cloned();
         match file {
             _ if !login.is_some_and(|login| self.accepts(&login)) => response
                 .status(401)

@@ -96,7 +96,9 @@ fn is_v2() -> bool {
 
 /// The weight, the CPU limit and the memory limit.
 fn expected((cpu, memory): Size) -> String {
-    let (shares, quota, bytes) = (cpu * 1024 / 1000, cpu * 100, u64::from(memory) << 20);
+    let shares = cpu * 1024 / 1000;
+    let quota = cpu * 100;
+    let bytes = u64::from(memory) << 20;
     match is_v2() {
         true => format!("{}\n{quota} 100000\n{bytes}\n", weight(shares)),
         false => format!("{shares}\n{quota}\n{bytes}\n"),

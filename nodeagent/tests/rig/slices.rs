@@ -33,7 +33,8 @@ pub fn run() {
             import.is_ok_and(|status| status.success()),
             "the image cannot be imported"
         );
-        let (api, stop) = (Api::new(), CancellationToken::new());
+        let api = Api::new();
+        let stop = CancellationToken::new();
         let mut options = AgentOptions::new("node-a", [127, 0, 0, 1].into());
         options.kubelet = options.kubelet.on_shared_disk();
         options.pod_cidrs = vec!["10.244.1.0/24".into()];

@@ -90,7 +90,8 @@ fn split(whole: Transaction, states: RestoreStates<'_>, written: &WrittenKeys) -
         .find(|key| &*key.resource == NAMESPACES)
         .cloned();
     let room = GROUP_BYTES_MAX.saturating_sub(shared.len() * SMALL_BYTES);
-    let (mut parts, mut used) = (Vec::<Transaction>::new(), 0);
+    let mut parts = Vec::<Transaction>::new();
+    let mut used = 0;
     for group in grouped(items, states) {
         let mut is_new =
             parts.is_empty() || used + group.iter().map(ObjectOperations::bytes).sum::<usize>() > PART_BYTES;
@@ -143,10 +144,8 @@ fn itemized(
         });
         item.part.operations.push(operation);
     }
-    let (mut shared, services) = (
-        BTreeMap::<Option<Key>, Vec<Precondition>>::new(),
-        Key::new("services", "", ""),
-    );
+    let mut shared = BTreeMap::<Option<Key>, Vec<Precondition>>::new();
+    let services = Key::new("services", "", "");
     for precondition in whole.preconditions {
         let item = match &precondition {
             Precondition::Unchanged { range, .. } if precondition.subject().is_none() => items
@@ -188,11 +187,13 @@ fn grouped(items: Vec<ObjectOperations>, states: RestoreStates<'_>) -> Vec<Vec<O
             .iter()
             .filter_map(|uid| by_uid.get(&**uid).copied())
     };
-    let (mut leaders, mut is_owner) = ((0..objects.len()).collect::<Vec<_>>(), vec![false; objects.len()]);
+    let mut leaders = (0..objects.len()).collect::<Vec<_>>();
+    let mut is_owner = vec![false; objects.len()];
     for (at, object) in objects.iter().enumerate() {
         owners(at).for_each(|owner| is_owner[owner] = true);
         for other in owners(at).chain(holder(object, states).and_then(|key| by_key.get(&key).copied())) {
-            let (one, other) = (leader(&mut leaders, at), leader(&mut leaders, other));
+            let one = leader(&mut leaders, at);
+            let other = leader(&mut leaders, other);
             leaders[one] = other;
         }
     }

@@ -110,10 +110,8 @@ impl Bucket {
         let Some((scheme, bucket, name)) = path.to_str().and_then(split) else {
             return Ok(None);
         };
-        let (mut known, key) = (
-            KNOWN.lock().expect("no holder panics"),
-            (scheme.to_owned(), bucket.to_owned()),
-        );
+        let mut known = KNOWN.lock().expect("no holder panics");
+        let key = (scheme.to_owned(), bucket.to_owned());
         if !known.contains_key(&key) {
             let client = |silence| connect(scheme, bucket, silence).map_err(failed);
             let mut connected = Self::new(client(SILENCE_MAX)?, client(UPLOAD_MAX)?)?;
@@ -209,11 +207,9 @@ impl Bucket {
             };
         }
         let ArchiveParts { offsets, gap } = ArchiveParts::of(sizes, is_last_only);
-        let (first, store, prefix) = (
-            offsets.first().copied().unwrap_or(0),
-            self.store.clone(),
-            prefix.clone(),
-        );
+        let first = offsets.first().copied().unwrap_or(0);
+        let store = self.store.clone();
+        let prefix = prefix.clone();
         let fetch = move |offset: u64| {
             let download =
                 ObjectDownload::new(store.clone(), prefix.clone().join(&*part_name(offset)), STALL_MAX);
@@ -317,7 +313,8 @@ impl Bucket {
 }
 
 fn connect(scheme: &str, bucket: &str, silence: &str) -> object_store::Result<Arc<dyn ObjectStore>> {
-    let (total, read) = (ClientConfigKey::Timeout, ClientConfigKey::ReadTimeout);
+    let total = ClientConfigKey::Timeout;
+    let read = ClientConfigKey::ReadTimeout;
     Ok(match scheme {
         "s3" => Arc::new(s3(
             aws::AmazonS3Builder::from_env().with_bucket_name(bucket),

@@ -72,7 +72,8 @@ impl ObjectDownload {
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let (began, mut pause) = (Instant::now(), PAUSE_MIN);
+        let began = Instant::now();
+        let mut pause = PAUSE_MIN;
         loop {
             match self.attempt().await {
                 // The other kinds are answers of the store that will not change.

@@ -150,7 +150,8 @@ pub fn failed(path: &Path, error: &io::Error) -> Failure {
 
 /// Returns the backups in a directory, in the order of their revisions. Other files are ignored.
 pub fn list(dir: &Path) -> Result<Vec<Backup>, Failure> {
-    let (paths, mut backups) = (files::list(dir).map_err(|error| failed(dir, &error))?, Vec::new());
+    let paths = files::list(dir).map_err(|error| failed(dir, &error))?;
+    let mut backups = Vec::new();
     for path in &paths {
         if path.extension().is_some_and(|end| end == "json")
             && paths.contains(&path.with_extension("snapshot"))
@@ -215,7 +216,8 @@ impl Backup {
         server: &str,
         history: BackupLineage,
     ) -> Result<Self, Failure> {
-        let (time, view) = (seen.time, seen.state.view());
+        let time = seen.time;
+        let view = seen.state.view();
         let name = format!("{}-{server}", time.strftime("%Y%m%d-%H%M%S-%3f"));
         let path = dir.join(&name).with_extension("json");
         let snapshot = path.with_extension("snapshot");
@@ -301,7 +303,9 @@ impl Backup {
                     break;
                 }
                 visit.as_mut().map(|visit| visit(&frame)).transpose()?;
-                (reach.time, reach.revision, reach.hash) = (time, frame.revision.0, frame.hash.to_string());
+                reach.time = time;
+                reach.revision = frame.revision.0;
+                reach.hash = frame.hash.to_string();
                 reach.bytes += frame.bytes();
             }
             io::Result::Ok(())

@@ -35,10 +35,8 @@ pub fn share_disks_with_node(reserve: NodeReserve) {
 /// Fails if a file system cannot spare this many bytes.
 pub fn check_room(disk: &StatFs, bytes: u64, writing: BackupContent) -> io::Result<()> {
     let unit = u64::try_from(disk.f_frsize).unwrap_or(0);
-    let (free, total) = (
-        disk.f_bavail.saturating_mul(unit),
-        disk.f_blocks.saturating_mul(unit),
-    );
+    let free = disk.f_bavail.saturating_mul(unit);
+    let total = disk.f_blocks.saturating_mul(unit);
     let reserve = reserve(total, OF_NODE.get().and_then(|of_node| of_node(total)), writing);
     // Some file systems report no size.
     if total == 0 || reserve == 0 || free >= reserve.saturating_add(bytes) {

@@ -80,7 +80,8 @@ pub(crate) fn locate(
 ) -> Result<(Backup, ArchivePosition, Revision), Failure> {
     let dir = directory_of(from);
     let is_one = dir != from;
-    let (mut backups, shown) = (folder::list(dir)?, dir.display());
+    let mut backups = folder::list(dir)?;
+    let shown = dir.display();
     let highest = Revision(backups.last().map_or(0, |last| last.revision));
     backups.retain(|backup| !is_one || backup.path == from);
     backups.retain(|backup| member.is_none_or(|member| backup.cluster == member.cluster));
@@ -153,7 +154,8 @@ pub(crate) fn lineage(
     read: ReadPosition<'_>,
 ) -> Result<BackupLineage, Failure> {
     let histories = BackupHistory::all(backups);
-    let (mut own, mut rewinds) = (BackupHistory::own(&histories, member), 0);
+    let mut own = BackupHistory::own(&histories, member);
+    let mut rewinds = 0;
     if let Some(history) = own {
         let mut is_rewound = false;
         for last in history
@@ -163,7 +165,10 @@ pub(crate) fn lineage(
             is_rewound |= is_lost(&read(last, RestoreTarget::Latest)?);
         }
         match history.lineages().next() {
-            _ if is_rewound => (own, rewinds) = (None, history.rewinds() + 1),
+            _ if is_rewound => {
+                own = None;
+                rewinds = history.rewinds() + 1;
+            }
             Some(lineage) => return Ok(lineage.clone()),
             None => {}
         }
@@ -274,7 +279,8 @@ fn ambiguous(found: &[BackupAtMoment<'_>]) -> Failure {
 impl<'a> BackupHistory<'a> {
     /// Groups backups that are in the order of their revisions.
     pub(crate) fn all(backups: &'a [Backup]) -> Vec<Self> {
-        let (mut named, mut unnamed) = (BTreeMap::<String, Vec<&Backup>>::new(), Vec::new());
+        let mut named = BTreeMap::<String, Vec<&Backup>>::new();
+        let mut unnamed = Vec::new();
         for backup in backups {
             match &backup.history {
                 Some(BackupLineage {
@@ -291,7 +297,8 @@ impl<'a> BackupHistory<'a> {
             .map(|(name, backups)| Self { name, backups })
             .collect();
         for run in unnamed.chunk_by(|one, next| next.revision - one.revision < NEAR) {
-            let (first, last) = (run[0].revision, run[run.len() - 1].revision);
+            let first = run[0].revision;
+            let last = run[run.len() - 1].revision;
             let name = format!("unnamed-{}", last / GAP);
             let distance = |history: &Self| history.distance(history.last().revision.clamp(first, last));
             let fits = |history: &&mut Self| distance(history) < NEAR && history.seen(&name).is_none();

@@ -206,10 +206,8 @@ impl ImageBackups {
                 )
             };
             let (nonce, rest) = sealed.split_at_checked(NONCE_LEN).ok_or_else(damaged)?;
-            let (nonce, mut part) = (
-                Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?,
-                rest.to_vec(),
-            );
+            let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?;
+            let mut part = rest.to_vec();
             let length = self
                 .key
                 .cipher()
@@ -306,15 +304,13 @@ impl BlobWriter {
     /// Writes the next part. The last one is refused unless all match the digest, so a node cannot put other bytes into a backup.
     pub fn write(&mut self, mut part: Vec<u8>) -> Result<(), Failure> {
         assert_eq!(Some(part.len()), self.wanted());
-        let (
-            Self {
-                backups,
-                blob,
-                written,
-                hash,
-            },
-            mut nonce,
-        ) = (self, [0; NONCE_LEN]);
+        let Self {
+            backups,
+            blob,
+            written,
+            hash,
+        } = self;
+        let mut nonce = [0; NONCE_LEN];
         let path = path(blob, *written);
         hash.update(&part);
         *written += 1;
@@ -327,7 +323,8 @@ impl BlobWriter {
                 return Err(error);
             }
             aws_lc_rs::rand::fill(&mut nonce).map_err(io::Error::other)?;
-            let (cipher, once) = (backups.key.cipher(), Nonce::assume_unique_for_key(nonce));
+            let cipher = backups.key.cipher();
+            let once = Nonce::assume_unique_for_key(nonce);
             cipher
                 .seal_in_place_append_tag(once, Aad::from(&path), &mut part)
                 .map_err(io::Error::other)?;

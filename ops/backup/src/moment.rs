@@ -148,7 +148,9 @@ mod tests {
             ("3d ago", 259_200),
             ("1w ago", 604_800),
         ] {
-            let (before, moment, after) = (Timestamp::now(), text.parse(), Timestamp::now());
+            let before = Timestamp::now();
+            let moment = text.parse();
+            let after = Timestamp::now();
             let Ok(RestoreTarget::Time(time)) = moment else {
                 panic!("{text}: {moment:?}")
             };

@@ -33,16 +33,16 @@ impl<'a> ServerBackups<'_, 'a> {
         now: Timestamp,
         read: ReadPosition<'_>,
     ) -> Result<Vec<&'a Backup>, Failure> {
-        let (own, is_old) = (self.own.scheduled_by(self.server), |time| {
-            now.duration_since(time) > keep
-        });
+        let own = self.own.scheduled_by(self.server);
+        let is_old = |time| now.duration_since(time) > keep;
         // A clock that jumps ahead makes every backup seem old, so the number that the kept time needs stays in any case.
         let needed = usize::try_from(keep.as_secs() / every.as_secs()).unwrap_or(usize::MAX);
         let candidates = &own[..(own.len() + 1).saturating_sub(needed.max(1))];
         let Some(anchor) = candidates.iter().rposition(|backup| is_old(backup.time)) else {
             return Ok(Vec::new());
         };
-        let (mut expired, position) = (own[..anchor].to_vec(), own[anchor].revision);
+        let mut expired = own[..anchor].to_vec();
+        let position = own[anchor].revision;
         for history in self.histories {
             let is_own = history.name == self.own.name;
             // A history that went on beside this one belongs to another cluster.

@@ -148,7 +148,8 @@ impl BackupReport {
     /// Lists the backups of the server with this data directory. It blocks.
     pub fn of(backups: &BackupRunner, data: &Path) -> Self {
         let view = backups.store.view();
-        let (directory, cluster) = (directory(&view, data), folder::cluster_of(&view));
+        let directory = directory(&view, data);
+        let cluster = folder::cluster_of(&view);
         let LastScheduledRun {
             archives_to,
             archived_until,
@@ -249,7 +250,8 @@ impl BackupRequest {
                     at,
                     &selection.namespace,
                 )?;
-                let (keyring, mut written) = (Arc::new(read_keyring()?), WrittenKeys::default());
+                let keyring = Arc::new(read_keyring()?);
+                let mut written = WrittenKeys::default();
                 match restore(store, (&earlier, &keyring), &selection, dry_run, &mut written) {
                     Ok(restored) => Ok(json!(restored)),
                     Err(failure) if written.is_empty() => Err(failure),
@@ -309,7 +311,9 @@ fn restore(
     dry_run: bool,
     written: &mut WrittenKeys,
 ) -> Result<RestoreReport, Failure> {
-    let (then, mut first, mut attempts) = (&earlier.view, None::<RestoreReport>, 0);
+    let then = &earlier.view;
+    let mut first = None::<RestoreReport>;
+    let mut attempts = 0;
     let revision = then.revision().0;
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
@@ -331,7 +335,9 @@ fn restore(
             .values()
             .any(|effect| matches!(effect, RestoreEffect::Updated | RestoreEffect::Deleted));
         let of_objects = earlier.state.part(replaces.then(|| now.revision().0));
-        let (objects, warnings, before) = (plan.effects, plan.warnings, written.len());
+        let objects = plan.effects;
+        let warnings = plan.warnings;
+        let before = written.len();
         let restored = match first.take().filter(|_| before > 0) {
             Some(first) => RestoreReport {
                 objects: objects.into_iter().chain(first.objects).collect(),
@@ -371,10 +377,8 @@ fn restore(
                 ..restored
             });
         }
-        (first, attempts) = (
-            Some(restored),
-            if written.len() > before { 0 } else { attempts + 1 },
-        );
+        first = Some(restored);
+        attempts = if written.len() > before { 0 } else { attempts + 1 };
     }
     Err(Failure::new(FailureCode::Conflict, "nothing was restored")
         .why("the objects keep changing")

@@ -218,10 +218,14 @@ impl BackupRunner {
 
     /// Follows the schedule. After `stop`, it writes a last frame.
     pub async fn run(&self, stop: CancellationToken) {
-        let (mut writer, mut confirmation, mut is_last) = (None, QuorumCheck::default(), false);
+        let mut writer = None;
+        let mut confirmation = QuorumCheck::default();
+        let mut is_last = false;
         loop {
-            let (began, view) = (Instant::now(), self.store.view());
-            let (schedule, seen) = (BackupSchedule::of(&view), view.revision());
+            let began = Instant::now();
+            let view = self.store.view();
+            let schedule = BackupSchedule::of(&view);
+            let seen = view.revision();
             drop(view);
             let is_scheduled = !matches!(schedule, Ok(None));
             let (step, pause) = match schedule {
@@ -237,7 +241,8 @@ impl BackupRunner {
                     if !is_scheduled && writer.is_some() {
                         self.known.forget();
                     }
-                    (writer, confirmation) = (None, QuorumCheck::default());
+                    writer = None;
+                    confirmation = QuorumCheck::default();
                     let archived_until = self.last_step().archived_until.filter(|_| other.is_err());
                     (
                         LastScheduledRun {
@@ -278,7 +283,8 @@ impl BackupRunner {
         confirmed: Option<(Timestamp, LoadedState)>,
         is_last: bool,
     ) -> (LastScheduledRun, Duration) {
-        let ((asked, confirmed), before) = (confirmed.unzip(), self.last_step().archived_until);
+        let (asked, confirmed) = confirmed.unzip();
+        let before = self.last_step().archived_until;
         let kept = writer.take().filter(|writer| writer.directory == directory);
         let mut working = kept
             .unwrap_or_else(|| BackupWriter::new(self.store.clone(), directory.clone(), self.known.clone()));

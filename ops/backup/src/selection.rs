@@ -148,9 +148,8 @@ pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
 
 /// What a restore of the whole cluster to the state `then` makes valid again or runs again. `from` and `at` have selected that state.
 pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -> Vec<String> {
-    let (directory, open) = (history::directory_of(from), |object: &StoredObject| {
-        open(object, Some(keyring))
-    });
+    let directory = history::directory_of(from);
+    let open = |object: &StoredObject| open(object, Some(keyring));
     let mut warnings = Vec::new();
     let mut since = "the last backup";
     if at != RestoreTarget::Latest || directory != from {
@@ -230,9 +229,12 @@ impl RestoreSelection {
         sources: &RestoreSources<'_>,
         keyring: &Arc<Keyring>,
     ) -> Result<SelectionPlan, Failure> {
-        let (RestoreStates { now, then, open }, keys, time) = (states, self.keys(states)?, Timestamp::now());
+        let RestoreStates { now, then, open } = states;
+        let keys = self.keys(states)?;
+        let time = Timestamp::now();
         let named = keys.first().filter(|_| self.object.is_some()).cloned();
-        let (mut plan, mut keys) = (SelectionPlan::default(), volumes::with_claims(keys, states));
+        let mut plan = SelectionPlan::default();
+        let mut keys = volumes::with_claims(keys, states);
         plan.require_namespace(named.as_ref(), &self.namespace, states)?;
         let rules = restoration::plan(restoration::RestorationRequest {
             way: RestoreMode::Restore,
@@ -325,7 +327,8 @@ impl SelectionPlan {
         // Namespaces have no namespace, and so come before their objects.
         let mut ordered = Vec::from_iter(decisions);
         ordered.sort_by(|(one, _), (other, _)| one.namespace.cmp(&other.namespace));
-        let (mut services, mut resources) = (BTreeMap::new(), BTreeSet::new());
+        let mut services = BTreeMap::new();
+        let mut resources = BTreeSet::new();
         for (key, decision) in ordered {
             let present = now.entry(&key).map(AsRef::as_ref);
             let effect = match &decision {

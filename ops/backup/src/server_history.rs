@@ -62,7 +62,8 @@ pub(crate) fn state_at(
     revision: Revision,
 ) -> io::Result<Option<(View, Timestamp)>> {
     let mut reader = store.past().reader();
-    let (oldest, newest) = (reader.oldest(), reader.now().revision());
+    let oldest = reader.oldest();
+    let newest = reader.now().revision();
     if !(oldest.revision..=newest).contains(&revision) {
         return Ok(None);
     }

@@ -123,8 +123,10 @@ impl BackupFolder {
         if let Some((bucket, name)) = Bucket::of(&path)? {
             return bucket.put(&name, content);
         }
-        let (path, folder) = (machine::path(&path)?, self.0.join(UNFINISHED));
-        let (dir, folder) = (path.parent().unwrap_or(&path), machine::path(&folder)?);
+        let path = machine::path(&path)?;
+        let folder = self.0.join(UNFINISHED);
+        let dir = path.parent().unwrap_or(&path);
+        let folder = machine::path(&folder)?;
         let unfinished = folder.join(format!("{:016x}", Env::system().random.next()));
         create_durably(dir)?;
         machine::create_directory(&folder)?;

@@ -129,7 +129,8 @@ impl BackupWriter {
         match self.next.take_if(is_ready).map(PendingBackup::finish) {
             Some(Ok(open)) => {
                 archived = Ok(open.end == end_of(&present.state.hashed_in(open.form)));
-                (self.open, self.failed) = (Some(open), None);
+                self.open = Some(open);
+                self.failed = None;
             }
             Some(Err(failure)) => self.failed = Some((failure, Instant::now())),
             None => {}
@@ -226,7 +227,8 @@ impl OpenArchive {
             self.archive
                 .append(frame)
                 .map_err(|error| failed(&self.backup.archive(), &error))?;
-            (self.end, self.unsent) = (*end, None);
+            self.end = *end;
+            self.unsent = None;
         }
         Ok(())
     }
@@ -239,7 +241,8 @@ impl PendingBackup {
         retention: BackupRetention,
         seen: LoadedState,
     ) -> Result<Self, Failure> {
-        let (form, end) = (seen.state.form(), end_of(&seen.state));
+        let form = seen.state.form();
+        let end = end_of(&seen.state);
         let writing = move || snapshot(&store, &directory, retention, &seen);
         let snapshot = std::thread::Builder::new()
             .name("backup".into())
@@ -303,7 +306,8 @@ fn snapshot(
 ) -> Result<Backup, Failure> {
     let member = RunningServer::of(store);
     let backups = folder::existing(directory, &member.cluster)?;
-    let (lineage, histories) = (lineage(store, &backups)?, BackupHistory::all(&backups));
+    let lineage = lineage(store, &backups)?;
+    let histories = BackupHistory::all(&backups);
     let servers: Vec<String> = store
         .servers()
         .iter()
@@ -330,7 +334,8 @@ fn snapshot(
 pub(crate) fn lineage(store: &Store, existing: &[Backup]) -> Result<BackupLineage, Failure> {
     // The state is read after the archive, which may still grow.
     let is_lost = |reach: &ArchivePosition| {
-        let (state, revision) = (store.frozen(), Revision(reach.revision));
+        let state = store.frozen();
+        let revision = Revision(reach.revision);
         revision > state.view().revision() || state.contradicts(revision, &reach.hash)
     };
     let is_alone = store.members().len() == 1;

@@ -46,14 +46,10 @@ impl AdminAccess {
     pub fn read(dir: &Path, servers: Vec<String>) -> Result<Self, Failure> {
         const WHAT: &str = "cannot use the keys of the administrator";
         let (admin, authorities) = keys(dir)?;
-        let (roots, identity) = (
-            TrustedRoots::new(&authorities),
-            RenewableCertificate::of(&admin).step(WHAT)?,
-        );
-        let (tls, certificate) = (
-            roots.client(&identity).step(WHAT)?,
-            watch::Sender::new(admin.certificate),
-        );
+        let roots = TrustedRoots::new(&authorities);
+        let identity = RenewableCertificate::of(&admin).step(WHAT)?;
+        let tls = roots.client(&identity).step(WHAT)?;
+        let certificate = watch::Sender::new(admin.certificate);
         Ok(Self {
             servers: ServerPool::new(servers, tls.clone()),
             tls,

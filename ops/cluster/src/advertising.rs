@@ -95,7 +95,8 @@ impl EndpointAdvertiser {
         host: Option<String>,
         stop: &CancellationToken,
     ) {
-        let (api, stop) = (api.clone(), stop.clone());
+        let api = api.clone();
+        let stop = stop.clone();
         let user = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
         let client = client::local(&api, user, "kontiki", None);
         if let Some((from, to)) = self.moved {
@@ -113,7 +114,8 @@ impl EndpointAdvertiser {
             });
             tasks.spawn(stop.clone().run_until_cancelled_owned(publishing).map(drop));
         }
-        let (store, names) = (self.store.clone(), self.names.clone());
+        let store = self.store.clone();
+        let names = self.names.clone();
         let publishing = retrying("server-names", move || {
             servers::publish(client.clone(), store.clone(), names.clone(), host.clone())
         });
@@ -123,8 +125,10 @@ impl EndpointAdvertiser {
     }
 
     async fn follow(self, api: ApiServer) {
-        let (mut membership, mut leadership) = (self.store.membership(), self.store.leadership());
-        let (mut leads_since, mut seen) = (None, None);
+        let mut membership = self.store.membership();
+        let mut leadership = self.store.leadership();
+        let mut leads_since = None;
+        let mut seen = None;
         loop {
             tokio::select! {
                 _ = membership.changed() => {}
@@ -132,7 +136,8 @@ impl EndpointAdvertiser {
                 () = tokio::time::sleep(self.until_next_check()) => {}
             }
             let Some(_) = self.store.term() else {
-                (leads_since, seen) = (None, None);
+                leads_since = None;
+                seen = None;
                 self.silent().clear();
                 continue;
             };

@@ -46,10 +46,8 @@ fn value_of<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
 }
 
 async fn write(client: &controller_runtime::Client, name: &str, key: &str, value: Option<&str>) {
-    let (resource, patch) = (
-        ResourceType::of::<Node>(),
-        json!({"metadata": {"annotations": {key: value}}}),
-    );
+    let resource = ResourceType::of::<Node>();
+    let patch = json!({"metadata": {"annotations": {key: value}}});
     while let Err(error) = client
         .patch(&resource, ("", name, ""), PatchKind::Merge, &patch)
         .await

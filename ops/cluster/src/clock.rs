@@ -104,10 +104,8 @@ pub async fn ahead_of(server: &str) -> Result<SignedDuration, Failure> {
 
 /// The part of the difference that does not come from the duration of the request or from the missing fraction of `date`.
 fn certain(asked: Timestamp, date: Timestamp, answered: Timestamp) -> SignedDuration {
-    let (ahead, behind) = (
-        asked.duration_since(date) - SignedDuration::from_secs(1),
-        date.duration_since(answered),
-    );
+    let ahead = asked.duration_since(date) - SignedDuration::from_secs(1);
+    let behind = date.duration_since(answered);
     match () {
         () if ahead.is_positive() => ahead,
         () if behind.is_positive() => -behind,

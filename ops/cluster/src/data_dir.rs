@@ -81,7 +81,8 @@ const VERSION: &str = "version";
 
 /// Records that this version has opened the data, so that an older one can name it.
 pub fn note_version(dir: &Path) {
-    let (path, text) = (dir.join(VERSION), concat!(env!("CARGO_PKG_VERSION"), "\n"));
+    let path = dir.join(VERSION);
+    let text = concat!(env!("CARGO_PKG_VERSION"), "\n");
     if std::fs::read_to_string(&path).ok().as_deref() != Some(text)
         && let Err(error) = std::fs::write(&path, text)
     {
@@ -180,7 +181,8 @@ fn no_space(dir: &Path) -> Failure {
 fn need(dir: &Path) -> String {
     let free = MountedFileSystem::free_bytes(dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir))
         .unwrap_or_default();
-    let (needed, free) = (FREE_BYTES_MIN / MEBIBYTE, free / MEBIBYTE);
+    let needed = FREE_BYTES_MIN / MEBIBYTE;
+    let free = free / MEBIBYTE;
     format!(
         "{} needs at least {needed} MiB of free space, and there are {free} MiB",
         dir.display()

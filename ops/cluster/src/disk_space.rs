@@ -72,7 +72,8 @@ fn is_below(free: u64, total: u64, percent: u64) -> bool {
 fn full_in(samples: &[(u64, u64)]) -> Option<u64> {
     let (_, present) = *samples.first()?;
     let within = |&(period, horizon): &(u64, u64)| {
-        let (mut later, mut seconds) = (samples[0], 0);
+        let mut later = samples[0];
+        let mut seconds = 0;
         for _ in 0..PERIODS {
             let earlier = *samples
                 .iter()
@@ -92,7 +93,9 @@ mod tests {
 
     /// The trend after some seconds, if the free space is a function of the second.
     fn trend(seconds: u64, free: impl Fn(u64) -> u64) -> Option<u64> {
-        let (mut trend, began, mut last) = (FreeSpaceTrend::default(), Instant::now(), None);
+        let mut trend = FreeSpaceTrend::default();
+        let began = Instant::now();
+        let mut last = None;
         for second in (0..=seconds).step_by(5) {
             last = trend.extend(0, [free(second), 0], began + Duration::from_secs(second));
         }

@@ -115,10 +115,8 @@ async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) 
                     );
                 }
                 for (setting, flag) in outdated {
-                    let (cluster, fix) = (
-                        stored[&setting].as_str(),
-                        "correct the flag, or run `kontiki config set`",
-                    );
+                    let cluster = stored[&setting].as_str();
+                    let fix = "correct the flag, or run `kontiki config set`";
                     tracing::warn!(
                         setting,
                         flag,

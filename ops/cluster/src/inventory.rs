@@ -160,7 +160,8 @@ impl CheckedDataDir {
     }
 
     fn damaged_store(&self, damage: &DamagedStoreFile) -> Failure {
-        let (history, dir) = (self.dir.join("history"), self.dir.display());
+        let history = self.dir.join("history");
+        let dir = self.dir.display();
         let otherwise = match damage.path.starts_with(&history) {
             true => format!(
                 "or discard the earlier versions of objects that this server has: rm -r {}",
@@ -290,7 +291,8 @@ impl CheckedDataDir {
                 "cannot record the identity of this server"
             );
         }
-        let (mark, tokens) = (self.dir.join(FOUNDING), tokens.clone());
+        let mark = self.dir.join(FOUNDING);
+        let tokens = tokens.clone();
         if tokens.ready() {
             // It exists only at the first start.
             let _ = std::fs::remove_file(mark);

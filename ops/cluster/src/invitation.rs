@@ -185,7 +185,8 @@ impl InvitationIssuer {
                 .as_ref()
                 .map_or(!token.is_sealed(), |lease| proves("seal", &self.sealed(lease)))
             {
-                let (used, uid) = (invitation.used + 1, secret.metadata.uid.unwrap_or_default());
+                let used = invitation.used + 1;
+                let uid = secret.metadata.uid.unwrap_or_default();
                 if !is_repeated {
                     self.count(client, token, (used, claimant), (&uid, lease.as_ref()))
                         .await?;

@@ -129,7 +129,8 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
 
 /// Lets nodes watch the ConfigMap, through which they follow a rotation of the authority.
 fn following() -> [Value; 2] {
-    let (version, name) = (format!("{RBAC}/v1"), "kontiki:node-authorities");
+    let version = format!("{RBAC}/v1");
+    let name = "kontiki:node-authorities";
     let metadata = json!({"name": name, "namespace": "kube-system"});
     let rule = json!({
         "apiGroups": [""], "resources": ["configmaps"], "resourceNames": [CONFIG_MAP], "verbs": ["get", "list", "watch"],

@@ -140,7 +140,8 @@ impl KubeconfigClient {
             .map_err(|error| refusal_of_plugin(&config.auth_info, &error))?;
         if credential.is_some() {
             // The crate would run the plugin again, to see whether it returns a certificate.
-            (config.auth_info.exec, config.auth_info.auth_provider) = (None, None);
+            config.auth_info.exec = None;
+            config.auth_info.auth_provider = None;
         }
         let impersonation = Some(config.extra_headers_layer().map_err(|error| first_line(&error))?);
         let [transport, anonymous] =
@@ -196,10 +197,8 @@ impl KubeconfigClient {
 
     /// Sends a request, and returns when the answer begins.
     pub fn send(&self, request: Request<Body>, user_agent: &'static str) -> PendingResponse {
-        let (sending, server) = (
-            self.send_unlimited(request, user_agent, transmit),
-            self.server().to_owned(),
-        );
+        let sending = self.send_unlimited(request, user_agent, transmit);
+        let server = self.server().to_owned();
         Box::pin(async move {
             match tokio::time::timeout(ANSWER_MAX, sending).await {
                 Ok(answer) => answer,
@@ -235,7 +234,8 @@ impl KubeconfigClient {
 
     /// A server that answers 429 has not executed the request, and says when to send it again.
     async fn send_until_accepted(self, request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
-        let ((head, body), began) = (request.into_parts(), tokio::time::Instant::now());
+        let (head, body) = request.into_parts();
+        let began = tokio::time::Instant::now();
         let body = body.collect().await?.to_bytes();
         loop {
             let request = Request::from_parts(head.clone(), Body::from(body.clone()));
@@ -384,14 +384,13 @@ fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(Strin
 /// Reads the files of a user, and returns that of the token. As in kubectl, it precedes a token, and a token a password.
 fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, String> {
     let fields = json!(user);
-    let (certificate, key) = (
-        material(&fields, "client-certificate")?,
-        material(&fields, "client-key")?,
-    );
+    let certificate = material(&fields, "client-certificate")?;
+    let key = material(&fields, "client-key")?;
     if certificate.is_some() != key.is_some() {
         return Err("client-certificate and client-key must be set together".to_owned());
     }
-    (user.client_certificate, user.client_key) = (None, None);
+    user.client_certificate = None;
+    user.client_key = None;
     user.client_certificate_data = certificate.map(|pem| STANDARD.encode(pem));
     user.client_key_data = key.map(|pem| STANDARD.encode(pem).into());
     let token = fields["token"]
@@ -407,7 +406,9 @@ fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, String> {
         .filter(|_| token_file.is_none())
         .map(|token| token.to_owned().into());
     if token.is_some() || token_file.is_some() {
-        (user.username, user.exec, user.auth_provider) = (None, None, None);
+        user.username = None;
+        user.exec = None;
+        user.auth_provider = None;
     }
     if let Some(exec) = &mut user.exec
         && exec.interactive_mode != Some(ExecInteractiveMode::Always)

@@ -78,7 +78,8 @@ pub async fn manifest_states(client: &Client) -> Result<Vec<ManifestStatus>, kub
 impl ManifestController {
     /// Follows the directory `path`. `name` is that of this server in messages.
     pub fn new(client: Client, store: Store, name: String, path: PathBuf) -> Self {
-        let (folder, changed_at) = (ManifestDirectory::new(path), Instant::now());
+        let folder = ManifestDirectory::new(path);
+        let changed_at = Instant::now();
         Self {
             client,
             store,
@@ -98,12 +99,16 @@ impl ManifestController {
                 .labels(LABEL),
             |_| true,
         );
-        let (mut membership, mut leadership) = (self.store.membership(), self.store.leadership());
-        let (mut is_due, mut has_failed, mut scan_at) = (false, false, Instant::now());
+        let mut membership = self.store.membership();
+        let mut leadership = self.store.leadership();
+        let mut is_due = false;
+        let mut has_failed = false;
+        let mut scan_at = Instant::now();
         loop {
             if scan_at <= Instant::now() {
                 if self.folder.scan().await {
-                    (is_due, self.changed_at) = (true, Instant::now());
+                    is_due = true;
+                    self.changed_at = Instant::now();
                 }
                 scan_at = Instant::now()
                     + match self.folder.files().is_empty() && !has_failed {
@@ -151,7 +156,8 @@ impl ManifestController {
         self.attempts
             .retain(|file, attempt| agreed.get(file) == Some(&attempt.checksum));
         for (file, checksum) in agreed {
-            let (due, pause) = (Instant::now(), SCAN_EVERY / 2);
+            let due = Instant::now();
+            let pause = SCAN_EVERY / 2;
             let new = || ApplyAttempt {
                 checksum,
                 due,
@@ -238,7 +244,8 @@ impl ManifestController {
         };
         let mut before = records.remove(file).expect("the caller has found it");
         let mut record = before.clone();
-        let (mut problems, mut is_waiting) = (Vec::new(), false);
+        let mut problems = Vec::new();
+        let mut is_waiting = false;
         match parsed.and_then(|manifest| record.list(&checksum, &manifest).map(|()| manifest)) {
             Ok(manifest) => {
                 // The record names each object before it exists, so that a crash loses none.
@@ -374,7 +381,8 @@ impl ManifestController {
         if before == record {
             return Ok(());
         }
-        let (name, object) = (record.name(), record.config_map());
+        let name = record.name();
+        let object = record.config_map();
         let written = match record.version.is_empty() {
             true => self.client.create(&CONFIG_MAPS, (NAMESPACE, "", ""), &object),
             false => self.client.update(&CONFIG_MAPS, (NAMESPACE, &name, ""), &object),

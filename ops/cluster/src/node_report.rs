@@ -97,8 +97,10 @@ impl NodeReport {
 
 /// Keeps the report in the Node object for as long as it is polled.
 pub async fn keep(client: kube::Client, host: NodeReportSources) {
-    let (client, mut disks) = (Client::new(client), DiskMonitor::default());
-    let (mut stored, mut pause) = (None::<(String, Instant)>, RETRY_MIN);
+    let client = Client::new(client);
+    let mut disks = DiskMonitor::default();
+    let mut stored = None::<(String, Instant)>;
+    let mut pause = RETRY_MIN;
     let mut runtime_seen = Instant::now();
     loop {
         let agent_dir = host.agent_dir.clone();

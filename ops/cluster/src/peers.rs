@@ -166,7 +166,8 @@ impl ClusterPeers {
     /// Returns a function that tells whether another server has answered within a time. One that has never answered counts as
     /// silent since this call.
     pub fn liveness(&self, within: Duration) -> impl Fn(MemberId) -> bool + Send + Sync + use<> {
-        let (contacts, began) = (self.contacts.clone(), std::time::Instant::now());
+        let contacts = self.contacts.clone();
+        let began = std::time::Instant::now();
         move |member| contacts.answered(member).unwrap_or(began).elapsed() < within
     }
 
@@ -212,10 +213,14 @@ impl ClusterPeers {
             .set_nonblocking(true)
             .step("cannot listen on the peer port")?;
         let tls = self.material.server().step("cannot use the peer certificate")?;
-        let (served, logged, stopping) = (store.clone(), store.clone(), stop.clone());
+        let served = store.clone();
+        let logged = store.clone();
+        let stopping = stop.clone();
         tokio::spawn(async move {
             let serving = restarting("peer-port", stopping, |stop| {
-                let (listener, store, tls) = (listener.try_clone(), served.clone(), tls.clone());
+                let listener = listener.try_clone();
+                let store = served.clone();
+                let tls = tls.clone();
                 async move {
                     serve(
                         store,
@@ -237,7 +242,8 @@ impl ClusterPeers {
         if self.is_witness() {
             return Ok(());
         }
-        let (contacts, store) = (self.contacts.clone(), store.clone());
+        let contacts = self.contacts.clone();
+        let store = store.clone();
         let asking = async move { retrying("peer-contacts", || contacts.keep(&store)).await };
         tokio::spawn(stop.clone().run_until_cancelled_owned(asking));
         Ok(())
@@ -310,7 +316,8 @@ impl ClusterPeers {
     /// What to do after the cluster has refused this server. `known` are its members.
     fn advice(&self, known: &[Member]) -> String {
         let address = self.config.address.to_string();
-        let (clean, noun) = (format!("rm -r {}", self.dir.display()), self.noun());
+        let clean = format!("rm -r {}", self.dir.display());
+        let noun = self.noun();
         match known
             .iter()
             .find(|member| member.address == address && member.id != self.member.0)

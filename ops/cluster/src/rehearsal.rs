@@ -111,7 +111,8 @@ impl ClusterCopy {
             volumes,
             ..
         } = CopyPlan::new(original, data);
-        let (before, after) = (cluster_of(original.view), uid());
+        let before = cluster_of(original.view);
+        let after = uid();
         let mut namespace = original.object("namespaces", "", "kube-system").ok_or_else(|| {
             Failure::new(
                 FailureCode::Conflict,
@@ -138,7 +139,8 @@ impl ClusterCopy {
                 .map(|entry| entry.object.key.resource.to_string())
                 .collect(),
         );
-        let (mut entries, mut revision) = (Vec::new(), original.view.revision());
+        let mut entries = Vec::new();
+        let mut revision = original.view.revision();
         let rekeying = Reencryptor {
             old: original.keyring,
             new: &keyring,
@@ -287,7 +289,8 @@ fn marked_settings(original: OriginalCluster<'_>, mark: String) -> Value {
 /// A random UUID of version 4.
 fn uid() -> String {
     let random = Env::system().random;
-    let (high, low) = (random.next() & !0xf000 | 0x4000, random.next() >> 2 | 1 << 63);
+    let high = random.next() & !0xf000 | 0x4000;
+    let low = random.next() >> 2 | 1 << 63;
     let text = format!("{high:016x}{low:016x}");
     [
         &text[..8],

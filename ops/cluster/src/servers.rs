@@ -130,7 +130,8 @@ impl ServerPool {
 
     /// Checks the server in use for as long as it is polled, and gives it up if it does not answer.
     pub(crate) async fn check(&self) {
-        let (mut failures, mut probe) = (0, None);
+        let mut failures = 0;
+        let mut probe = None;
         loop {
             tokio::time::sleep(CHECK_EVERY).await;
             let used = self.state().used.clone();

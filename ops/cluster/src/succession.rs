@@ -84,7 +84,8 @@ impl KeyConsumers {
         self.apply(&state.succession)?;
         let renewed = renew()?;
         repin(dir, &state.succession.cluster)?;
-        let (authority, token_key) = (state.succession.cluster.phase(), state.succession.tokens.phase());
+        let authority = state.succession.cluster.phase();
+        let token_key = state.succession.tokens.phase();
         tracing::info!(
             step = state.succession.serial,
             ?authority,

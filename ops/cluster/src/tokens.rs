@@ -398,7 +398,8 @@ impl TokenAdmin {
         } else {
             SECRET_PREFIX
         };
-        let (name, secrets) = (format!("{prefix}{id}"), ResourceType::of::<Secret>());
+        let name = format!("{prefix}{id}");
+        let secrets = ResourceType::of::<Secret>();
         if known.role != "agent" {
             // Any write breaks the seal, so the token stays revoked if its Secret is restored.
             let patch = json!({"metadata": {"annotations": {"revoked": Timestamp::now()}}});

@@ -114,7 +114,8 @@ impl Witness {
         }
         let credentials = WitnessCredentials::read(&dir, &name)?;
         check_log(&dir, credentials.member())?;
-        let (member, material) = (credentials.member(), credentials.material());
+        let member = credentials.member();
+        let material = credentials.material();
         let introduced: Vec<Member> = credentials::introduced(&dir);
         let config = PeersConfig {
             listener,
@@ -132,7 +133,8 @@ impl Witness {
 
     /// The configuration of its store.
     pub fn options(&self) -> StoreOptions {
-        let (member, peering) = (self.peers.member(), Some(self.peers.peering()));
+        let member = self.peers.member();
+        let peering = Some(self.peers.peering());
         StoreOptions {
             member,
             peering,
@@ -213,7 +215,8 @@ async fn answer(
     checks: impl WitnessHealthChecks,
     credentials: Arc<Mutex<WitnessCredentials>>,
 ) {
-    let (checks, credentials) = (&checks, &credentials);
+    let checks = &checks;
+    let credentials = &credentials;
     let requests = futures::stream::unfold(requests, async |mut requests| {
         Some((requests.recv().await?, requests))
     });

@@ -44,7 +44,8 @@ pub(crate) struct BlobReader<'a> {
 impl BlobReader<'_> {
     /// Exactly the next `length` bytes.
     pub(crate) async fn next(&mut self, length: usize) -> Result<Vec<u8>, EndpointError> {
-        let (agent, mut part) = (self.agent, Vec::with_capacity(length));
+        let agent = self.agent;
+        let mut part = Vec::with_capacity(length);
         while part.len() < length {
             if self.unread.is_empty() {
                 let read = timeout(RESPONSE_MAX, self.chunks.try_next())

@@ -160,10 +160,8 @@ impl RevisionObjects {
         resource: &str,
         prefix: &str,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let (entries, prefix) = (
-            self.view.list(resource, Some(SYSTEM), Some((SYSTEM, prefix))),
-            prefix.to_owned(),
-        );
+        let entries = self.view.list(resource, Some(SYSTEM), Some((SYSTEM, prefix)));
+        let prefix = prefix.to_owned();
         entries.take_while(move |entry| entry.object.key.name.starts_with(&prefix))
     }
 
@@ -202,7 +200,8 @@ impl RevisionObjects {
     pub(crate) fn candidates(&self, namespace: &str, count: usize) -> Vec<String> {
         let mut entries = Vec::from_iter(self.view.list("nodes", None, None));
         entries.sort_by_cached_key(|entry| hash(&format!("{namespace} {}", entry.object.key.name)));
-        let (mut schedulable, mut cordoned) = (Vec::new(), Vec::new());
+        let mut schedulable = Vec::new();
+        let mut cordoned = Vec::new();
         for node in entries.into_iter().filter_map(|entry| self.decode(entry)) {
             if has_condition(&node, "Ready")
                 && !has_condition(&node, "DiskPressure")

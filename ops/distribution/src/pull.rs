@@ -49,10 +49,8 @@ pub(crate) async fn lookup(
     claim: RequestedImage<'_>,
 ) -> Result<ImageLookup, EndpointError> {
     let state = cluster.recent().await;
-    let (has_pushed, is_sharing) = (
-        records::entries(&state).next().is_some(),
-        is_sharing(cluster, &state),
-    );
+    let has_pushed = records::entries(&state).next().is_some();
+    let is_sharing = is_sharing(cluster, &state);
     if !has_pushed {
         return Ok(ImageLookup {
             pushed: None,
@@ -260,8 +258,9 @@ fn is_foreign(
     namespace: &str,
     manifests: &[String],
 ) -> bool {
-    let (manifests, mut own, mut foreign) =
-        (BTreeSet::from_iter(manifests), BTreeSet::new(), BTreeSet::new());
+    let manifests = BTreeSet::from_iter(manifests);
+    let mut own = BTreeSet::new();
+    let mut foreign = BTreeSet::new();
     for PushedImageRecord {
         image,
         blobs,

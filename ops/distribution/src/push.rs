@@ -178,11 +178,13 @@ impl<'a> AuthorizedPush<'a> {
         record: &PushedImageRecord,
         blobs: &BTreeSet<ImageBlob>,
     ) -> Result<(), EndpointError> {
-        let (key, mut attempts) = (self.scope.key(&self.name), 1..WRITES_MAX);
+        let key = self.scope.key(&self.name);
+        let mut attempts = 1..WRITES_MAX;
         loop {
             let state = self.cluster.current().await?;
             self.check_limits(&state, blobs)?;
-            let (old, mut record) = (StoredImageRecord::read(&state, &key), record.clone());
+            let old = StoredImageRecord::read(&state, &key);
+            let mut record = record.clone();
             let revision = old.as_ref().and_then(|old| old.revision);
             if let Some(old) = old.as_ref().filter(|old| old.record.belongs_to(&self.scope.uid)) {
                 record.namespace_uid.clone_from(&old.record.namespace_uid);
@@ -283,7 +285,8 @@ impl<'a> AuthorizedPush<'a> {
         state: &RevisionObjects,
         blobs: &BTreeSet<ImageBlob>,
     ) -> Result<(), EndpointError> {
-        let (key, mut others) = (self.scope.key(&self.name), self.scope.images(state));
+        let key = self.scope.key(&self.name);
+        let mut others = self.scope.images(state);
         others.retain(|other| other.key != key);
         let counted = records::entries(state)
             .filter(|entry| entry.object.label(LABEL).is_none_or(|value| **value != *ORPHANED));

@@ -228,10 +228,8 @@ mod tests {
 
     #[test]
     fn names_are_completed_or_refused() {
-        let (long, digest) = (
-            "a".repeat(REPOSITORY_CHARS_MAX),
-            format!("a@sha256:{}", "0".repeat(64)),
-        );
+        let long = "a".repeat(REPOSITORY_CHARS_MAX);
+        let digest = format!("a@sha256:{}", "0".repeat(64));
         for (text, expected) in [
             ("app", Some("docker.io/library/app:latest")),
             (

@@ -407,7 +407,8 @@ mod tests {
                 .and_then(|value| value.to_str().ok())
                 .unwrap_or_default()
         };
-        let (path, credential) = (request.uri().path(), header(header::AUTHORIZATION));
+        let path = request.uri().path();
+        let credential = header(header::AUTHORIZATION);
         let challenge = format!(
             r#"Bearer realm="http://{}/token", service=r,scope="a:b:pull,push""#,
             header(header::HOST)
@@ -497,10 +498,8 @@ mod tests {
         );
         resolver.named.push(address.to_string());
         // The digest in the header counts only if its manifest was read before.
-        let (claimed, digest) = (
-            format!("sha256:{}", "a".repeat(64)),
-            format!("sha256:{:x}", Sha256::digest(INDEX)),
-        );
+        let claimed = format!("sha256:{}", "a".repeat(64));
+        let digest = format!("sha256:{:x}", Sha256::digest(INDEX));
         let found = |login| DigestResolution::Found {
             digest: digest.clone(),
             login,
@@ -536,10 +535,8 @@ mod tests {
             ("busy:1", "ann", DigestResolution::Unavailable),
             ("page:1", "", DigestResolution::Unavailable),
         ] {
-            let (name, logins) = (
-                ImageName::parse(&format!("{address}/{image}")),
-                users.split_whitespace().map(login),
-            );
+            let name = ImageName::parse(&format!("{address}/{image}"));
+            let logins = users.split_whitespace().map(login);
             assert_eq!(
                 resolver
                     .resolve(&name.unwrap(), &Vec::from_iter(logins), &[])

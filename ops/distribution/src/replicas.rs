@@ -45,11 +45,11 @@ struct ReplicaSurvey {
 
 /// Runs while this server leads.
 pub(crate) async fn lead(cluster: &ClusterAccess) {
-    let (mut survey, mut waiting, mut busy) = (ReplicaSurvey::default(), VecDeque::new(), BTreeSet::new());
-    let (mut running, mut looks) = (
-        FuturesUnordered::<BoxFuture<'_, String>>::new(),
-        tokio::time::interval(LOOK_EVERY),
-    );
+    let mut survey = ReplicaSurvey::default();
+    let mut waiting = VecDeque::new();
+    let mut busy = BTreeSet::new();
+    let mut running = FuturesUnordered::<BoxFuture<'_, String>>::new();
+    let mut looks = tokio::time::interval(LOOK_EVERY);
     let began = Instant::now();
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -77,9 +77,11 @@ pub(crate) async fn repair(
     cluster: &ClusterAccess,
     mut stored: StoredImageRecord,
 ) -> Result<StoredImageRecord, EndpointError> {
-    let (image, blobs) = (stored.record.image.clone(), &stored.record.blobs);
+    let image = stored.record.image.clone();
+    let blobs = &stored.record.blobs;
     let ready = cluster.state().ready(&image.nodes);
-    let (mut complete, mut emptied) = (Vec::new(), Vec::new());
+    let mut complete = Vec::new();
+    let mut emptied = Vec::new();
     for node in &ready {
         let agent = NodeImageClient {
             api: &cluster.api,
@@ -236,7 +238,8 @@ impl ReplicaSurvey {
             nodes: mut known_nodes,
             ..
         } = std::mem::take(self);
-        let (mut urgent, mut others) = (Vec::new(), Vec::new());
+        let mut urgent = Vec::new();
+        let mut others = Vec::new();
         let wanted = COPIES.min(state.view.count("nodes", None));
         let blob_age = LazyCell::new(|| state.blob_age());
         let mut orphaned = Vec::new();

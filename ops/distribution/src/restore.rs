@@ -89,7 +89,9 @@ impl ImageRestorer<'_> {
 
     /// The missing images whose turn it is, each with the backups that may have it.
     fn due<'k>(&mut self, known: &'k ImageRecordCache) -> Vec<(&'k StoredImageRecord, Vec<ImageBackups>)> {
-        let (state, now, mut is_ready) = (self.cluster.state(), Instant::now(), BTreeMap::new());
+        let state = self.cluster.state();
+        let now = Instant::now();
+        let mut is_ready = BTreeMap::new();
         let mut has_node = |record: &'k PushedImageRecord| {
             record
                 .image
@@ -105,7 +107,8 @@ impl ImageRestorer<'_> {
         let missing = known
             .all()
             .filter(|one| !one.is_orphan(&state) && (is_open(&one.key) || !has_node(&one.record)));
-        let (missing, mut before) = (Vec::from_iter(missing), std::mem::take(&mut self.missing));
+        let missing = Vec::from_iter(missing);
+        let mut before = std::mem::take(&mut self.missing);
         let first = if self.cluster.store.term().is_some() {
             now
         } else {
@@ -117,7 +120,8 @@ impl ImageRestorer<'_> {
         for stored in missing.into_iter().filter(|_| can_begin) {
             let (mut at, mut pause) = before.remove(&stored.key).unwrap_or((first, LOOK_EVERY));
             if at <= now {
-                (at, pause) = (now + pause, (pause * 2).min(PAUSE_MAX));
+                at = now + pause;
+                pause = (pause * 2).min(PAUSE_MAX);
                 due.push((stored, self.sources(&state, stored)));
             }
             self.missing.insert(stored.key.clone(), (at, pause));
@@ -189,10 +193,8 @@ impl ImageRestorer<'_> {
                 break;
             }
         }
-        let (node, current) = (
-            result?,
-            StoredImageRecord::read(&self.cluster.current().await?, &stored.key),
-        );
+        let node = result?;
+        let current = StoredImageRecord::read(&self.cluster.current().await?, &stored.key);
         let Some(mut current) = current.filter(|current| current.record.image.digest == image.digest) else {
             return Ok(());
         };
@@ -230,9 +232,11 @@ async fn fill(
         )
         .await?;
     for blob in missing {
-        let (backups, own) = (backups.clone(), blob.clone());
+        let backups = backups.clone();
+        let own = blob.clone();
         let read = move |number| {
-            let (backups, blob) = (backups.clone(), own.clone());
+            let backups = backups.clone();
+            let blob = own.clone();
             async move {
                 let part = blocking(move || backups.read(&blob, number))
                     .await

@@ -46,7 +46,8 @@ enum SaveImageError {
 
 /// Follows the schedule for as long as it is polled.
 pub(crate) async fn follow(cluster: &ClusterAccess, reports: &BackupRunner) {
-    let (mut known, mut saver) = (ImageRecordCache::default(), None);
+    let mut known = ImageRecordCache::default();
+    let mut saver = None;
     loop {
         let seen = known.refresh(&cluster.state());
         let result = step(cluster, (&known, &reports.known), &mut saver).await;
@@ -75,7 +76,8 @@ pub(crate) async fn save_manual(
 ) -> Result<SavedImages, Failure> {
     let backups = ImageBackups::new(dir, establish_key(cluster).await?);
     let mut stored = list(&backups).await?.unwrap_or_default();
-    let (mut saved, mut blobs) = (SavedImages::default(), BTreeSet::new());
+    let mut saved = SavedImages::default();
+    let mut blobs = BTreeSet::new();
     for record in &records {
         match save(cluster, (&backups, &mut stored), record).await {
             Ok(()) => {
@@ -122,7 +124,8 @@ async fn step<'a>(
         *saver = None;
         return Ok(true);
     };
-    let (destination, directory) = (destination.clone(), schedule.directory.clone());
+    let destination = destination.clone();
+    let directory = schedule.directory.clone();
     // The disk that comes back may lack what was saved.
     blocking(move || destination.check(&directory))
         .await
@@ -151,10 +154,8 @@ impl<'a> ImageBackupTask<'a> {
         key: ImageKey,
     ) -> Result<Self, Failure> {
         let backups = ImageBackups::new(&schedule.directory, key);
-        let (stored, next_sweep) = (
-            list(&backups).await?,
-            Instant::now() + schedule.first_sweep_after(),
-        );
+        let stored = list(&backups).await?;
+        let next_sweep = Instant::now() + schedule.first_sweep_after();
         Ok(Self {
             cluster,
             schedule,
@@ -166,7 +167,8 @@ impl<'a> ImageBackupTask<'a> {
     }
 
     async fn save_all(&mut self, live: &[&StoredImageRecord]) -> Result<bool, Failure> {
-        let (directory, mut is_complete) = (self.schedule.directory.clone(), true);
+        let directory = self.schedule.directory.clone();
+        let mut is_complete = true;
         for one in live {
             let is_noted = one.record.backup.as_ref() == Some(&directory);
             match self.save(&one.record, is_noted).await {
@@ -191,7 +193,8 @@ impl<'a> ImageBackupTask<'a> {
             };
         };
         if !self.marked.contains(&record.image.digest) && record.blobs.iter().any(|blob| stored.has(blob)) {
-            let (backups, blobs) = (self.backups.clone(), record.blobs.clone());
+            let backups = self.backups.clone();
+            let blobs = record.blobs.clone();
             blocking(move || backups.mark_used(&blobs))
                 .await
                 .map_err(SaveImageError::Destination)?;
@@ -212,18 +215,16 @@ impl<'a> ImageBackupTask<'a> {
             .await
             .step("cannot read the pushed images")?;
         let live = images::all_records(&state.view, &|object| state.open(object));
-        let (cluster, BackupSchedule { directory, keep, .. }) =
-            (folder::cluster_of(&state.view), self.schedule.clone());
+        let cluster = folder::cluster_of(&state.view);
+        let BackupSchedule { directory, keep, .. } = self.schedule.clone();
         drop(state);
         self.marked = live
             .iter()
             .map(|record| record.image.digest.clone())
             .filter(|one| self.marked.contains(one))
             .collect();
-        let (used, backups) = (
-            live.into_iter().flat_map(|record| record.blobs).collect(),
-            self.backups.clone(),
-        );
+        let used = live.into_iter().flat_map(|record| record.blobs).collect();
+        let backups = self.backups.clone();
         let left = blocking(move || {
             let mut objects = folder::list(&directory)?;
             objects.retain(|backup| backup.cluster == cluster);
@@ -283,10 +284,8 @@ async fn save_blob(
     blob: &ImageBlob,
 ) -> Result<(), SaveImageError> {
     let of_node = |refusal: crate::refusal::EndpointError| SaveImageError::Nodes(refusal.message);
-    let (mut reader, mut writer) = (
-        agent.reader(&blob.digest).await.map_err(of_node)?,
-        backups.writer(blob),
-    );
+    let mut reader = agent.reader(&blob.digest).await.map_err(of_node)?;
+    let mut writer = backups.writer(blob);
     while let Some(length) = writer.wanted() {
         let part = reader.next(length).await.map_err(of_node)?;
         writer = blocking(move || writer.write(part).map(|()| writer))

@@ -118,11 +118,15 @@ impl DeliveryAttempts {
     fn note(&mut self, setting: &str, began: Instant, outcome: Result<(), DeliveryError>) {
         self.last = Some(began);
         match outcome {
-            Ok(()) => (self.failures, self.succeeded) = (0, Some(began)),
+            Ok(()) => {
+                self.failures = 0;
+                self.succeeded = Some(began);
+            }
             Err(error) => {
                 let reason = error.to_string();
                 tracing::warn!(setting, reason, "cannot reach a receiver, retrying");
-                (self.failures, self.reason) = (self.failures.saturating_add(1), reason);
+                self.failures = self.failures.saturating_add(1);
+                self.reason = reason;
             }
         }
     }
@@ -149,9 +153,12 @@ impl Notifier {
 
     /// Runs until it is dropped. A cluster without a receiver is never evaluated.
     pub async fn run(self) {
-        let (began, mut memory, mut receivers) =
-            (Instant::now(), NotifierState::default(), Receivers::default());
-        let (mut next, mut tried, mut ledger) = (began, None, DeliveryLog::open(&self.dir));
+        let began = Instant::now();
+        let mut memory = NotifierState::default();
+        let mut receivers = Receivers::default();
+        let mut next = began;
+        let mut tried = None;
+        let mut ledger = DeliveryLog::open(&self.dir);
         loop {
             let view = self.store.view();
             let watch = |name| {
@@ -162,7 +169,8 @@ impl Notifier {
             let watches = watch(SETTINGS_NAME).zip(watch(trial::NAME));
             let present = Receivers::of(&view);
             if present != receivers {
-                (receivers, next) = (present, Instant::now());
+                receivers = present;
+                next = Instant::now();
                 memory = NotifierState::default();
                 self.reporter.set_notification_failure(None);
             }
@@ -267,15 +275,13 @@ impl Notifier {
         leads: bool,
         (memory, ledger): (&mut NotifierState, &mut DeliveryLog),
     ) {
-        let (
-            NotifierState {
-                tracker,
-                notifications,
-                shortenings,
-                ..
-            },
-            began,
-        ) = (memory, Instant::now());
+        let NotifierState {
+            tracker,
+            notifications,
+            shortenings,
+            ..
+        } = memory;
+        let began = Instant::now();
         let destination = match ReceiverEndpoint::of(receiver, &self.client).await {
             Ok(destination) => destination,
             Err(reason) => return notifications.note(NOTIFY, began, Err(reason.into())),

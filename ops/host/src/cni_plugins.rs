@@ -42,7 +42,8 @@ fn versions(plugin: &Path) -> io::Result<String> {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
-    let (mut child, began) = (command.spawn()?, Instant::now());
+    let mut child = command.spawn()?;
+    let began = Instant::now();
     while child.try_wait()?.is_none() {
         if began.elapsed() > ANSWER_MAX {
             child.kill()?;
@@ -63,7 +64,8 @@ pub(crate) fn complete(folder: &Path, standard: &Path, record: &Path) -> io::Res
     let recorded = std::fs::read_to_string(record).unwrap_or_default();
     for entry in std::fs::read_dir(standard)? {
         let entry = entry?;
-        let (from, to) = (entry.path(), folder.join(entry.file_name()));
+        let from = entry.path();
+        let to = folder.join(entry.file_name());
         let Some(original) = from
             .metadata()
             .ok()

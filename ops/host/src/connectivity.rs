@@ -97,7 +97,8 @@ fn select(nodes: &[Value], named: &[String]) -> Result<(Vec<String>, ProbeStates
         )
         .fix("list them with: kubectl get nodes"));
     }
-    let (mut ready, mut others) = (Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut others = Vec::new();
     for node in nodes
         .iter()
         .filter(|node| named.is_empty() || named.contains(&name(node)))

@@ -320,7 +320,9 @@ mod tests {
     fn the_version_of_an_unreachable_server_is_unknown() {
         let mut facts = facts();
         let silent = &mut facts.servers.members[2];
-        (silent.id, silent.name, silent.reachable) = ("2".into(), Some("second".into()), Some(false));
+        silent.id = "2".into();
+        silent.name = Some("second".into());
+        silent.reachable = Some(false);
         let steps = facts.plan(Timestamp::UNIX_EPOCH).steps;
         assert!(
             steps[0].starts_with("server second (unreachable, version unknown)"),

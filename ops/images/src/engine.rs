@@ -99,7 +99,8 @@ pub(crate) fn export(
             reasons.push(reason);
             continue;
         }
-        let (origin, mut begun) = (format!("{image} of {}", engine.name()), None);
+        let origin = format!("{image} of {}", engine.name());
+        let mut begun = None;
         for words in engine.commands(image) {
             match run(&words, &origin, progress)? {
                 Ok(files) => return Ok((files, origin)),

@@ -88,7 +88,8 @@ pub(crate) fn images(
 
 /// The index comes first, because only it has all platforms and the digests of the registry. The result is not empty.
 fn list(reader: &mut ImageReader<'_>) -> Result<ImageListing, ArchiveError> {
-    let (index, manifest) = (read(reader, "index.json")?, read(reader, "manifest.json")?);
+    let index = read(reader, "index.json")?;
+    let manifest = read(reader, "manifest.json")?;
     // apko adds an index to the list of Docker, without the names and directories of a layout. containerd ignores it, too.
     let is_list = manifest
         .as_ref()
@@ -126,7 +127,8 @@ fn list(reader: &mut ImageReader<'_>) -> Result<ImageListing, ArchiveError> {
 }
 
 fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
-    let (mut listing, mut positions) = (ImageListing::default(), BTreeMap::new());
+    let mut listing = ImageListing::default();
+    let mut positions = BTreeMap::new();
     for entry in parse::<OciIndex>("index.json", bytes)?
         .manifests
         .unwrap_or_default()
@@ -166,7 +168,8 @@ fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
 }
 
 fn of_saved(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
-    let (mut listing, mut positions) = (ImageListing::default(), BTreeMap::new());
+    let mut listing = ImageListing::default();
+    let mut positions = BTreeMap::new();
     for SavedImage {
         config,
         repo_tags,

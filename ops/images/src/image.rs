@@ -113,7 +113,8 @@ impl<'a> ImageReader<'a> {
 
     /// Makes a manifest or index known that has no file with the name of its digest.
     pub(crate) fn add(&mut self, bytes: Vec<u8>) -> OciDescriptor {
-        let (digest, size) = (digest_of(&bytes), bytes.len() as u64);
+        let digest = digest_of(&bytes);
+        let size = bytes.len() as u64;
         self.added.insert(digest.clone(), EntryContent::in_memory(bytes));
         OciDescriptor {
             media_type: MEDIA_TYPES[2].to_owned(),
@@ -316,7 +317,8 @@ impl<'a> ImageReader<'a> {
                 shown(digest)
             )));
         }
-        let (hex, mut found) = (&digest["sha256:".len()..], self.added.get(digest).cloned());
+        let hex = &digest["sha256:".len()..];
+        let mut found = self.added.get(digest).cloned();
         for name in [
             format!("blobs/sha256/{hex}"),
             hex.to_owned(),
@@ -347,7 +349,9 @@ impl<'a> ImageReader<'a> {
         if is_decompressed {
             stream = compression_of(content)?.decompress(stream)?;
         }
-        let (mut hash, mut buffer, before) = (Sha256::new(), vec![0; 256 << 10], self.verified_bytes);
+        let mut hash = Sha256::new();
+        let mut buffer = vec![0; 256 << 10];
+        let before = self.verified_bytes;
         loop {
             let count = stream
                 .read(&mut buffer)

@@ -90,7 +90,8 @@ fn temporary_file() -> Result<(File, PathBuf), ArchiveError> {
 
 impl TarScanner<'_> {
     fn list(mut self) -> Result<ArchiveFiles, ArchiveError> {
-        let (mut entries, mut last) = (BTreeMap::new(), None);
+        let mut entries = BTreeMap::new();
+        let mut last = None;
         let listed = read_entries(&mut self, &mut entries, &mut last);
         match (listed, self.fault.take(), last) {
             (Ok(listed), ..) => listed?,

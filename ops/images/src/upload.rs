@@ -138,7 +138,8 @@ impl<S: PushTransport> ImageUpload<'_, S> {
         &mut self,
         report: &mut dyn FnMut(PushStage<'_>),
     ) -> Result<images::PushedImage, Failure> {
-        let (server, image) = (self.server, self.image);
+        let server = self.server;
+        let image = self.image;
         let blobs = image.blobs.iter().map(|(digest, blob)| images::ImageBlob {
             digest: digest.clone(),
             size: blob.content.size,
@@ -230,12 +231,14 @@ async fn send_blob(
         });
         reading.await?
     });
-    let (counting, noting) = (counter.clone(), read_error.clone());
+    let counting = counter.clone();
+    let noting = read_error.clone();
     let frames = pieces
         .inspect_ok(move |piece| _ = counting.fetch_add(piece.len() as u64, Relaxed))
         .inspect_err(move |error: &io::Error| drop(noting.set(error.to_string())))
         .map_ok(Frame::data);
-    let (path, size) = (format!("{PATH}/blob"), blob.content.size.to_string());
+    let path = format!("{PATH}/blob");
+    let size = blob.content.size.to_string();
     let query = [target[0], target[1], ("digest", digest), ("size", &size)];
     let mut sending =
         std::pin::pin!(server.send(Method::PUT, &path, &query, StreamBody::new(frames).boxed_unsync()));

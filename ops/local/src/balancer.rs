@@ -148,10 +148,8 @@ fn balance(cluster: &ClusterLayout) -> Result<(), Failure> {
     let rotated = cluster.clone();
     std::thread::spawn(move || log_rotation::run(&rotated));
     command::process::run(async {
-        let (backends, stop) = (
-            Arc::new(BalancerBackends::new(cluster.clone())),
-            CancellationToken::new(),
-        );
+        let backends = Arc::new(BalancerBackends::new(cluster.clone()));
+        let stop = CancellationToken::new();
         let api = tokio::net::TcpListener::from_std(api).step("cannot listen for API requests")?;
         tokio::spawn(serve_api(api, backends.clone()));
         let forwarding = async {

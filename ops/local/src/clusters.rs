@@ -158,10 +158,8 @@ pub(crate) fn start(name: &str) -> String {
 
 /// The command line that starts a running cluster again with other flags.
 pub(crate) fn restart(name: &str, flags: &str) -> String {
-    let (stop, start) = (
-        format!("local stop {name}"),
-        format!("local start {name} {flags}"),
-    );
+    let stop = format!("local stop {name}");
+    let start = format!("local start {name} {flags}");
     format!("{} && {}", caller::command(&stop), caller::command(&start))
 }
 

@@ -54,10 +54,8 @@ pub fn drain(host: &HostLayout, within: Duration) -> Result<(), Failure> {
 
 /// Evicts the pods of a node that are not ending yet. Returns those that remain.
 async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
-    let (resource, active) = (
-        ResourceType::of::<Pod>(),
-        format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed"),
-    );
+    let resource = ResourceType::of::<Pod>();
+    let active = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
     let pods = client
         .list::<PartialObject>(&resource, "", &[("fieldSelector", &active)])
         .await;

@@ -115,7 +115,8 @@ impl EgressLink {
             )
             .fix("delete clusters that are not needed: kontiki local list")
         })?;
-        let (name, [machine, inside]) = (link.name(), link.addresses());
+        let name = link.name();
+        let [machine, inside] = link.addresses();
         run(&format!(
             "ip link add {name} type veth peer name {UPLINK} netns {switch}"
         ))?;
@@ -144,7 +145,8 @@ impl EgressLink {
 
     /// The rules on the machine. They come first, because Docker drops all forwarded packets that no rule accepts.
     fn rules(self) -> [FirewallRule; 3] {
-        let (name, [_, inside]) = (self.name(), self.addresses());
+        let name = self.name();
+        let [_, inside] = self.addresses();
         [
             FirewallRule {
                 table: "filter",

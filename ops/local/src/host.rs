@@ -95,10 +95,8 @@ pub async fn ready(
     if !lacks_plugin {
         readiness.await?;
     }
-    let (client, nodes) = (
-        controller_runtime::Client::new(client),
-        controller_runtime::ResourceType::of::<NodeObject>(),
-    );
+    let client = controller_runtime::Client::new(client);
+    let nodes = controller_runtime::ResourceType::of::<NodeObject>();
     let deadline = tokio::time::Instant::now() + if lacks_plugin { timeout } else { LEADER_MAX };
     let node = loop {
         match client.get::<NodeObject>(&nodes, "", &host.name).await {

@@ -162,7 +162,8 @@ fn load_into(host: &HostLayout, from: &str) -> Result<(), Failure> {
                 .fix("create one with `docker save` or `examples/images/build`"),
         );
     }
-    let (full, verb) = (complete(from), export_words());
+    let full = complete(from);
+    let verb = export_words();
     let containerd = NAMESPACES.map(|namespace| [&["ctr", "-n", namespace], verb, &["-", &full]].concat());
     let mut reasons = Vec::new();
     for command in [vec!["docker", "save", from]].iter().chain(&containerd) {

@@ -119,7 +119,8 @@ fn running(host: &HostLayout) -> Option<i32> {
 }
 
 fn start(host: &HostLayout) -> Result<i32, Failure> {
-    let (script, tracked) = (host.dir().join("init.sh"), cgroup::ensure(&host.cgroup())?);
+    let script = host.dir().join("init.sh");
+    let tracked = cgroup::ensure(&host.cgroup())?;
     std::fs::write(&script, SCRIPT).step("cannot write the script of process 1")?;
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
     let mut command = Command::new("sh");

@@ -98,7 +98,9 @@ pub fn has_mounts(host: &HostLayout) -> Result<bool, Failure> {
 }
 
 fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
-    let (switch, net, port) = (host.cluster().switch(), host.namespace(), host.port());
+    let switch = host.cluster().switch();
+    let net = host.namespace();
+    let port = host.port();
     run(&format!("ip netns add {net}"))?;
     let pair = format!("link add {port} type veth peer name eth0 netns {net}");
     ip_batch(&switch, &[&pair, &format!("link set {port} master br0 up")])?;
@@ -123,7 +125,8 @@ fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
 }
 
 fn add_ipv6(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
-    let (switch, net) = (host.cluster().switch(), host.namespace());
+    let switch = host.cluster().switch();
+    let net = host.namespace();
     // Duplicate address detection would delay each new device by a second or two.
     run(&format!(
         "nsenter --net=/run/netns/{net} sysctl -q -w net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0"

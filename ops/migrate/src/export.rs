@@ -59,7 +59,8 @@ const FLAGS: [(&str, &str); 7] = [
 /// Upstream has no preview, only its gates and the beta versions in which the objects are stored.
 fn flags_of_preview<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> Vec<String> {
     let listed = kinds::FeatureGates::default().with_list(setting("feature-gates").unwrap_or_default());
-    let (mut gates, mut flags) = (listed.unwrap_or_default(), Vec::new());
+    let mut gates = listed.unwrap_or_default();
+    let mut flags = Vec::new();
     gates.is_preview = setting("preview") == Some(kinds::gates::PREVIEW);
     for gate in gates.enabled() {
         flags.extend(
@@ -134,10 +135,8 @@ pub async fn to_etcd(
         }
     })?;
     let converter = StorageConverter::new(Arc::new(KeyFile::read(server)?.keyring));
-    let (unfinished, what) = (
-        to.with_added_extension("unfinished"),
-        format!("cannot write {}", to.display()),
-    );
+    let unfinished = to.with_added_extension("unfinished");
+    let what = format!("cannot write {}", to.display());
     DirBuilder::new()
         .mode(0o700)
         .create(&unfinished)
@@ -223,7 +222,8 @@ fn write_snapshot(
         .mode(0o600)
         .open(path)
         .step(&what)?;
-    let (mut writer, mut exposed) = (snapshot::EtcdSnapshotWriter::new(file), BTreeSet::<&str>::new());
+    let mut writer = snapshot::EtcdSnapshotWriter::new(file);
+    let mut exposed = BTreeSet::<&str>::new();
     let mut entries: Vec<&Arc<Entry>> = view.entries().collect();
     entries.sort_by_key(|entry| entry.revision);
     for Entry {
@@ -233,7 +233,8 @@ fn write_snapshot(
         ..
     } in entries.into_iter().map(Arc::as_ref)
     {
-        let (resource, key) = (&*object.key.resource, converter.etcd_key(&object.key));
+        let resource = &*object.key.resource;
+        let key = converter.etcd_key(&object.key);
         let unreadable = |error| {
             Failure::new(FailureCode::Damaged, format!("cannot export {}", object.key)).why(error).fix(
                 "start the server, delete the object or put its encryption key back, and repeat the command",

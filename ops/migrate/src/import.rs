@@ -204,10 +204,8 @@ impl ImportedCluster {
             &self.keyring.to_text(),
         )?;
         write_private(&dir.join(cluster::FILE), &self.report.cluster.text())?;
-        let (hash, revision) = (
-            self.state.view().hash(),
-            self.state.create_cluster(dir, FOUNDER).map_err(failed)?,
-        );
+        let hash = self.state.view().hash();
+        let revision = self.state.create_cluster(dir, FOUNDER).map_err(failed)?;
         drop(self.state);
         if StoppedMember::open(dir).map_err(failed)?.view().hash() != hash {
             return Err(Failure::new(

@@ -74,7 +74,9 @@ impl VolumeOpsContext {
         is_live: ServerLiveness,
         stop: CancellationToken,
     ) -> Self {
-        let (locks, original_password, recorder) = (VolumeLocks::default(), Arc::default(), Arc::default());
+        let locks = VolumeLocks::default();
+        let original_password = Arc::default();
+        let recorder = Arc::default();
         let server_dir = server_dir.into();
         Self {
             store,
@@ -123,10 +125,8 @@ impl VolumeOpsContext {
 
     /// Fails while the disk with the backups of the schedule is missing, which would look as if there were none.
     pub(crate) async fn check_destination(&self, destination: &Path) -> Result<(), Failure> {
-        let (known, destination) = (
-            KnownDirectory::new(Some(&self.server_dir)),
-            destination.to_owned(),
-        );
+        let known = KnownDirectory::new(Some(&self.server_dir));
+        let destination = destination.to_owned();
         tokio::task::spawn_blocking(move || known.check(&destination))
             .await
             .step("cannot check the destination")?
@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn no_two_servers_have_one_name() {
-        let (node, host) = (r#"{"node": "a"}"#, r#"{"node": null, "host": "h"}"#);
+        let host = r#"{"node": null, "host": "h"}"#;
+        let node = r#"{"node": "a"}"#;
         let published = json!({"data": {"1": node, "2": host, "3": host, "4": r#"{"host": "i"}"#}});
         let servers = named((1..=5).map(|id| (MemberId(id), true)), &published);
         assert_eq!(

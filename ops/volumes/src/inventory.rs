@@ -250,7 +250,8 @@ pub fn groups(state: &DecryptingView, volumes: Vec<BuiltInVolume>) -> Vec<Vec<Bu
 
 /// Visits once each other claim that shares a pod with the first one, or with one that `accepts` has accepted.
 fn visit_linked(pods: &[Vec<String>], first: &str, accepts: &mut dyn FnMut(&str) -> bool) {
-    let (mut seen, mut open) = (BTreeSet::from([first]), vec![first]);
+    let mut seen = BTreeSet::from([first]);
+    let mut open = vec![first];
     while let Some(claim) = open.pop() {
         for other in pods
             .iter()

@@ -90,10 +90,8 @@ pub(crate) async fn open_stream(
     node: &str,
     order: VolumeCommand,
 ) -> Result<NodeStream, NodeCommandError> {
-    let (mut stream, order) = (
-        connect(context, node).await?,
-        VolumeFrame::Control(ControlMessage::Order(order)),
-    );
+    let mut stream = connect(context, node).await?;
+    let order = VolumeFrame::Control(ControlMessage::Order(order));
     let written = timeout(SILENCE_MAX, order.write(&mut stream))
         .await
         .unwrap_or_else(|late| Err(late.into()));
@@ -113,7 +111,8 @@ pub(crate) fn begin(
     node: &str,
     order: VolumeCommand,
 ) -> (NodeSender, NodeReceiver) {
-    let ((sender, outgoing), (incoming, frames)) = (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
+    let (sender, outgoing) = mpsc::channel(WAITING_MAX);
+    let (incoming, frames) = mpsc::channel(WAITING_MAX);
     let relay = tokio::spawn(async move {
         let (from, to) = tokio::io::split(stream);
         // After a failed write, the reason of the node may still arrive.

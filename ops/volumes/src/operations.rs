@@ -55,7 +55,8 @@ pub fn run(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (live, changed) = (Arc::new(LiveOperationEnv::new(context, filters)), Notify::new());
+        let live = Arc::new(LiveOperationEnv::new(context, filters));
+        let changed = Notify::new();
         let working = async {
             let restore = restored::begin(&live, &server_dir).await;
             tokio::join!(

@@ -46,12 +46,12 @@ pub(crate) fn between(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Vec<
         text,
         searches: 4 + text.len() / 1024,
     };
-    let (mut script, mut done, mut next) = (Vec::with_capacity(bytes_max), 0, Alignment { from: 0, at: 0 });
+    let mut script = Vec::with_capacity(bytes_max);
+    let mut done = 0;
+    let mut next = Alignment { from: 0, at: 0 };
     loop {
-        let (ahead, behind) = (
-            comparison.common(next),
-            common_suffix(&base[..next.from], &text[done..next.at]),
-        );
+        let ahead = comparison.common(next);
+        let behind = common_suffix(&base[..next.from], &text[done..next.at]);
         let literal = &text[done..next.at - behind];
         let room = bytes_max.checked_sub(script.len() + HEAD + literal.len())?;
         let head =
@@ -110,7 +110,8 @@ pub(crate) fn text_len(base: &[u8], script: &[u8]) -> Option<u16> {
 impl EditSearch<'_> {
     /// The number of equal bytes from an alignment on.
     fn common(&self, Alignment { from, at }: Alignment) -> usize {
-        let (base, text) = (&self.base[from..], &self.text[at..]);
+        let base = &self.base[from..];
+        let text = &self.text[at..];
         let mut len = equal_chunks::<32>(base, text);
         len += equal_chunks::<8>(&base[len..], &text[len..]);
         len + equal_chunks::<1>(&base[len..], &text[len..])
@@ -169,7 +170,8 @@ impl EditSearch<'_> {
 
 /// The length of the equal chunks at the beginning.
 fn equal_chunks<const N: usize>(one: &[u8], other: &[u8]) -> usize {
-    let (one, other) = (one.as_chunks::<N>().0, other.as_chunks::<N>().0);
+    let one = one.as_chunks::<N>().0;
+    let other = other.as_chunks::<N>().0;
     N * one
         .iter()
         .zip(other)

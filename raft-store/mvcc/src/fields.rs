@@ -31,10 +31,8 @@ fn with_length<const GUESS: usize>(buffer: &mut Vec<u8>, fields: impl FnOnce(&mu
 }
 
 fn move_behind_length(buffer: &mut Vec<u8>, start: usize, length: usize) {
-    let (message, width) = (
-        buffer.len() - length..buffer.len(),
-        encoded_len_varint(length as u64),
-    );
+    let message = buffer.len() - length..buffer.len();
+    let width = encoded_len_varint(length as u64);
     buffer.resize(message.end.max(start + width + length), 0);
     buffer.copy_within(message, start + width);
     buffer.truncate(start + width + length);

@@ -106,10 +106,8 @@ impl RecentHistory {
         let start = usize::try_from(start)
             .ok()
             .filter(|start| *start < self.changes.len());
-        let (later, wanted) = (
-            start.map(|start| self.changes.focus().narrow(start..)),
-            InterestBloom::of_interest(interest),
-        );
+        let later = start.map(|start| self.changes.focus().narrow(start..));
+        let wanted = InterestBloom::of_interest(interest);
         let marked = later
             .into_iter()
             .flatten()

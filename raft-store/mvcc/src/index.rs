@@ -95,10 +95,8 @@ impl ViewIndex {
         {
             return;
         }
-        let ([old, new], mut key) = (
-            [before, after].map(|version| version.map(hashes).unwrap_or_default()),
-            None,
-        );
+        let [old, new] = [before, after].map(|version| version.map(hashes).unwrap_or_default());
+        let mut key = None;
         for hash in old.iter().filter(|hash| new.binary_search(hash).is_err()) {
             self.0.remove(|own| own.order(*hash, &object.key));
         }

@@ -64,11 +64,9 @@ fn the_watch_of_a_node_reads_few_pods_of_others() {
     };
     let pods = Vec::from_iter((0..500).map(pod));
     let read = |node: usize| {
-        let (resource, name, value) = (
-            "pods".into(),
-            "spec.nodeName".into(),
-            format!("node-{node}").into(),
-        );
+        let resource = "pods".into();
+        let name = "spec.nodeName".into();
+        let value = format!("node-{node}").into();
         let wanted = InterestBloom::of_interest(&Interest::Attribute {
             resource,
             name,

@@ -79,7 +79,8 @@ impl ObjectBytes {
         assert!(range.start <= range.end, "the range is in order");
         assert!(range.end <= self.len(), "the range lies within the object");
         out.reserve(range.len());
-        let (mut skipped, mut wanted) = (range.start, range.len());
+        let mut skipped = range.start;
+        let mut wanted = range.len();
         let visited = edits::for_each_part(&base.bytes, script, |part| {
             let Some(part) = part.get(skipped..) else {
                 skipped -= part.len();
@@ -87,7 +88,8 @@ impl ObjectBytes {
             };
             let part = &part[..part.len().min(wanted)];
             out.extend_from_slice(part);
-            (skipped, wanted) = (0, wanted - part.len());
+            skipped = 0;
+            wanted = wanted - part.len();
             wanted > 0
         });
         visited.expect("the script was made for this base, or checked against it");

@@ -34,7 +34,8 @@ const UNDECODABLE: MalformedMessage = MalformedMessage {
 
 /// Passes an encoded `Entry` for each object to `emit`, in key order, and then a `Change` for each change, oldest first.
 pub fn write<E>(state: &StoreState, mut emit: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-    let (mut writer, mut record) = (RecordEncoder::default(), Vec::new());
+    let mut writer = RecordEncoder::default();
+    let mut record = Vec::new();
     writer.shares = state.has(Feature::CompactState);
     for entry in state.view().entries() {
         record.clear();
@@ -131,7 +132,8 @@ impl RecordDecoder {
     /// With `bases`, a version that is neither an edit nor a base in the snapshot may become one in memory.
     fn entry(&mut self, record: &Bytes, bases: Option<&mut Bases>) -> Result<Entry, MalformedMessage> {
         let (mut object, message) = self.decode(record)?;
-        let (revision, created) = (Revision(message.revision), Revision(message.created));
+        let revision = Revision(message.revision);
+        let created = Revision(message.created);
         if let Some(distance) = message.base_distance.checked_sub(1) {
             let base = self.window.iter().nth_back(distance as usize);
             let base = base
@@ -177,8 +179,10 @@ impl RecordDecoder {
         self.strings.begin();
         let usual = decode::FieldReader::of(record, |fields| {
             let object = self.strings.object(record, fields.element(1)?)?;
-            let (revision, created) = (fields.number(2).unwrap_or(0), fields.number(3).unwrap_or(0));
-            let (base_distance, edits) = (fields.small(5)?, record.slice_ref(fields.bytes(6)));
+            let revision = fields.number(2).unwrap_or(0);
+            let created = fields.number(3).unwrap_or(0);
+            let base_distance = fields.small(5)?;
+            let edits = record.slice_ref(fields.bytes(6));
             let is_base = fields.small(7)? != 0;
             Some((
                 object,

@@ -150,7 +150,9 @@ impl StoreState {
     /// Applies one committed command. Total and deterministic: a refused command is reported as an [`CommandOutcome`], never
     /// as an `Err` or a panic.
     pub fn apply(&mut self, command: &Command, term: Term) -> ApplyResult {
-        let (before, oldest, level) = (self.revision(), self.history.oldest(), self.feature_level);
+        let before = self.revision();
+        let oldest = self.history.oldest();
+        let level = self.feature_level;
         let applied = if command.feature_level > self.feature_level {
             refused(REFUSED_BY_LEVEL, None)
         } else {
@@ -253,7 +255,8 @@ impl StoreState {
             }
             WriteOperation::Delete(_) => {
                 let entry = previous.expect("the preconditions found the object to delete");
-                let (kind, previous) = (ChangeKind::Deleted, Some(entry.clone()));
+                let kind = ChangeKind::Deleted;
+                let previous = Some(entry.clone());
                 Change {
                     revision,
                     visible,
@@ -278,7 +281,8 @@ impl StoreState {
     }
 
     fn applied_without_changes(&self) -> ApplyResult {
-        let (first, last) = (self.revision().next(), self.revision());
+        let first = self.revision().next();
+        let last = self.revision();
         ApplyResult {
             outcome: CommandOutcome::Applied {
                 first,

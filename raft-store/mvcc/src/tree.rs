@@ -136,13 +136,11 @@ impl<T: Clone> BTree<T> {
 
     /// The elements that follow those for which `is_before` holds.
     pub(crate) fn iter_from(&self, is_before: impl Fn(&T) -> bool) -> BTreeIter<'_, T> {
-        let (mut iter, mut next) = (
-            BTreeIter {
-                leaf: [].iter(),
-                above: Vec::new(),
-            },
-            self.root.as_ref(),
-        );
+        let mut iter = BTreeIter {
+            leaf: [].iter(),
+            above: Vec::new(),
+        };
+        let mut next = self.root.as_ref();
         while let Some(node) = next.take() {
             match node {
                 BTreeNode::Leaf(elements) => {
@@ -261,7 +259,8 @@ impl<'a, T> Iterator for BTreeIter<'a, T> {
 
 /// As [`slice::binary_search_by`], but it ends at an equal element: comparisons cost more than mispredicted branches here.
 fn position<E>(items: &[E], order: impl Fn(&E) -> Ordering) -> Result<usize, usize> {
-    let (mut start, mut end) = (0, items.len());
+    let mut start = 0;
+    let mut end = items.len();
     while start < end {
         let middle = (start + end) / 2;
         match order(&items[middle]) {
@@ -292,14 +291,16 @@ fn split<E: Clone>(items: &mut Arc<[E]>) -> Option<Arc<[E]>> {
         return None;
     }
     let (first, second) = items.split_at(items.len() / 2);
-    let (first, second) = (first.into(), second.into());
+    let first = first.into();
+    let second = second.into();
     *items = first;
     Some(second)
 }
 
 /// Distributes items evenly to nodes.
 fn grouped<E, T>(items: Vec<E>, node: fn(Arc<[E]>) -> BTreeNode<T>) -> Vec<BTreeNode<T>> {
-    let (count, mut items) = (items.len().div_ceil(WIDTH_BUILT), items.into_iter());
+    let count = items.len().div_ceil(WIDTH_BUILT);
+    let mut items = items.into_iter();
     let mut take = |left: usize| {
         let width = items.len() / left;
         node((0..width).map(|_| items.next().expect("counted above")).collect())
@@ -338,10 +339,13 @@ mod tests {
 
     #[test]
     fn a_tree_and_its_clones_agree_with_maps() {
-        let (mut tree, mut model, mut clones) = (BTree::<(u64, u64)>::default(), BTreeMap::new(), Vec::new());
+        let mut tree = BTree::<(u64, u64)>::default();
+        let mut model = BTreeMap::new();
+        let mut clones = Vec::new();
         for step in 0..30_000_u64 {
             let random = crate::hash::mix(step, "");
-            let (key, grows) = (random % 4000, step < 12_000);
+            let key = random % 4000;
+            let grows = step < 12_000;
             let key = if grows {
                 key
             } else {

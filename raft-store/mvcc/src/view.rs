@@ -130,10 +130,8 @@ impl View {
 
     /// The objects of any resource that have an owner with this uid, in key order.
     pub fn by_owner<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let (keys, uid) = (
-            self.index.keys(owner_hash(uid), &|_| false),
-            Arc::<str>::from(uid),
-        );
+        let keys = self.index.keys(owner_hash(uid), &|_| false);
+        let uid = Arc::<str>::from(uid);
         keys.filter_map(|key| self.entry(key))
             .filter(move |entry| entry.object.owners.contains(&uid))
     }
@@ -220,10 +218,8 @@ impl View {
         }
         let tables = entries.chunk_by(|one, next| one.object.key.resource == next.object.key.resource);
         let tables = tables.map(|entries| ResourceTable::of(entries[0].object.key.resource.clone(), entries));
-        let (tables, index) = (
-            BTree::from_sorted(tables.collect()),
-            ViewIndex::of(entries.iter().map(|entry| &entry.object)),
-        );
+        let tables = BTree::from_sorted(tables.collect());
+        let index = ViewIndex::of(entries.iter().map(|entry| &entry.object));
         let mut view = Self {
             revision,
             tables,

@@ -39,7 +39,8 @@ pub fn command(command: &Command) -> wire::Command {
         CommandBody::Transact(transaction) => command::Body::Transact(transact(transaction)),
         CommandBody::Compact(at) => command::Body::Compact(wire::Compact { at: at.0 }),
         CommandBody::RaiseFeatureLevel { level, membership } => {
-            let (level, membership) = (*level, *membership);
+            let level = *level;
+            let membership = *membership;
             command::Body::RaiseFeatureLevel(wire::RaiseFeatureLevel { level, membership })
         }
     };
@@ -281,7 +282,8 @@ pub(crate) fn read_object(message: wire::Object) -> Result<StoredObject, Malform
 
 /// Converts a stored version to its message.
 pub fn entry(entry: &Entry) -> wire::Entry {
-    let (revision, created) = (entry.revision.0, entry.created.0);
+    let revision = entry.revision.0;
+    let created = entry.created.0;
     wire::Entry {
         object: Some(object(&entry.object)),
         revision,

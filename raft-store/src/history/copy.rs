@@ -54,7 +54,9 @@ impl HistoryReader {
                 ..HistoryReply::default()
             });
         };
-        let (mut encoded, mut bytes, mut after) = (Vec::new(), 0, start.revision);
+        let mut encoded = Vec::new();
+        let mut bytes = 0;
+        let mut after = start.revision;
         self.changes(until, &mut |record| {
             if record.revision <= start.revision {
                 return Ok(false);
@@ -83,7 +85,8 @@ impl IncomingGeneration {
     /// Prepares the generation before the oldest one; `None` if the history has all that the limits allow. Blocks on the disk.
     pub(crate) fn begin(past: &Arc<History>) -> Option<Self> {
         let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let (oldest, retention) = (past.oldest(), past.retention());
+        let oldest = past.oldest();
+        let retention = past.retention();
         let is_behind = past.inventory().is_behind;
         let is_wanted = oldest.revision > Revision::ZERO
             && !is_behind
@@ -113,7 +116,8 @@ impl IncomingGeneration {
 
     /// Stores the next page. Blocks on the disk.
     pub(crate) fn take(mut self, page: HistoryReply) -> io::Result<PageOutcome> {
-        let (past, after) = (self.past.clone(), Revision(page.after));
+        let past = self.past.clone();
+        let after = Revision(page.after);
         let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let generation = self.generation.clone().expect("a complete copy takes no page");
         if after >= self.wanted() || !past.has_room_for(generation.bytes()) {
@@ -174,7 +178,8 @@ impl Drop for IncomingGeneration {
 impl History {
     /// Whether the limits and the disk allow further files of this size.
     fn has_room_for(&self, bytes: u64) -> bool {
-        let (retention, is_failing) = (self.retention(), self.inventory().is_failing);
+        let retention = self.retention();
+        let is_failing = self.inventory().is_failing;
         let volume = self.dir.as_deref().and_then(|dir| dir.parent());
         let is_free = |dir| MountedFileSystem::free_bytes(dir).is_ok_and(|free| free >= 2 * FREE_BYTES_MIN);
         retention.keeps_any()

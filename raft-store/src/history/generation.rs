@@ -145,8 +145,10 @@ impl HistoryGeneration {
             "a chunk is searched by revision"
         );
         let tree = self.tree()?;
-        let (mut chunk, mut first) = (Vec::with_capacity(2 * CHUNK_BYTES), 0);
-        let (mut compressed, mut index) = (Vec::new(), index::IndexAdditions::default());
+        let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
+        let mut first = 0;
+        let mut compressed = Vec::new();
+        let mut index = index::IndexAdditions::default();
         for (at, record) in records.iter().enumerate() {
             record.encode(&mut chunk);
             index.add(record.key(), record.revision_and_time().0);

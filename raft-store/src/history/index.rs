@@ -85,14 +85,16 @@ pub(super) fn find(tree: &sled::Tree, parts: &[&str], visit: IndexVisitor<'_>) -
             visit(object, Revision(u64::from_be_bytes(*bytes)));
         }
     }
-    let (wanted, mut start) = (parts.get(2), prefix(b'n', &parts[..parts.len().min(2)]));
+    let wanted = parts.get(2);
+    let mut start = prefix(b'n', &parts[..parts.len().min(2)]);
     start.extend(wanted.map(|name| bucket(name)));
     for found in tree.scan_prefix(start) {
         let (key, value) = found?;
         let Some(([_, place @ .., _], first)) = key.split_last_chunk() else {
             return Err(too_short());
         };
-        let (mut object, mut rest) = (place.to_vec(), &value[..]);
+        let mut object = place.to_vec();
+        let mut rest = &value[..];
         while !rest.is_empty() {
             let length = usize::try_from(decode_varint(&mut rest).map_err(damaged)?).map_err(damaged)?;
             let name = rest.split_off(..length).ok_or_else(too_short)?;

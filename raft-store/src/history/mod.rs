@@ -224,7 +224,8 @@ impl History {
 
     /// Follows the state and writes its changes. Never returns.
     pub(crate) async fn keep(self: Arc<Self>) {
-        let (mut applied, mut writing) = (self.shared.applied(), None::<tokio::task::JoinHandle<()>>);
+        let mut applied = self.shared.applied();
+        let mut writing = None::<tokio::task::JoinHandle<()>>;
         let mut tidied = tokio::time::Instant::now();
         loop {
             let age = if self.is_failing() { RETRY_AGE } else { WRITE_AGE };
@@ -289,7 +290,10 @@ impl History {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.inventory().changed_bytes = 0;
         let retention = self.inventory().retention;
-        let (Some(dir), Some(retention)) = (&self.dir, retention) else {
+        let Some(dir) = &self.dir else {
+            return;
+        };
+        let Some(retention) = retention else {
             return;
         };
         let is_short = MountedFileSystem::free_bytes(dir.parent().unwrap_or(dir))
@@ -414,10 +418,8 @@ impl HistoryInventory {
         let mut inventory = Self::default();
         let deletions = dir.join(deletions::FOLDER);
         for folder in folders.into_iter().filter(|folder| *folder != deletions) {
-            let (extent, generation) = (
-                HistoryGeneration::read_extent(&folder),
-                Arc::new(HistoryGeneration::at(folder)),
-            );
+            let extent = HistoryGeneration::read_extent(&folder);
+            let generation = Arc::new(HistoryGeneration::at(folder));
             let Some(extent) = extent else {
                 generation.remove();
                 continue;
@@ -426,7 +428,8 @@ impl HistoryInventory {
                 inventory.drop_files();
             }
             inventory.generations.push((extent, generation));
-            (inventory.recent_from, inventory.seen) = (extent.until, Some(extent.until));
+            inventory.recent_from = extent.until;
+            inventory.seen = Some(extent.until);
         }
         let oldest = inventory.oldest().revision;
         let deletions =
@@ -436,7 +439,8 @@ impl HistoryInventory {
             && inventory.seen.is_none_or(|seen| seen.revision < until.revision)
         {
             inventory.drop_files();
-            (inventory.recent_from, inventory.seen) = (until, Some(until));
+            inventory.recent_from = until;
+            inventory.seen = Some(until);
         }
         inventory.deletions = deletions.map(Arc::new);
         inventory
@@ -462,7 +466,9 @@ impl HistoryInventory {
                 time_us,
             };
             self.drop_files();
-            (self.recent, self.recent_bytes, self.recent_from) = (VecDeque::new(), 0, start);
+            self.recent = VecDeque::new();
+            self.recent_bytes = 0;
+            self.recent_from = start;
             start
         });
         self.seen = Some(seen);

@@ -176,7 +176,8 @@ impl HistoryReader {
             {
                 return Ok(None);
             }
-            let (parts, mut first) = (scope.parts(), BTreeMap::<Vec<u8>, Revision>::new());
+            let parts = scope.parts();
+            let mut first = BTreeMap::<Vec<u8>, Revision>::new();
             self.revisions(
                 &parts,
                 revision,
@@ -189,7 +190,8 @@ impl HistoryReader {
             // In the order of the revisions, so that each chunk is read once.
             for changed in BTreeSet::from_iter(first.into_values()) {
                 let record = self.record(changed)?;
-                let (key, previous) = (record.key.clone(), record.previous()?);
+                let key = record.key.clone();
+                let previous = record.previous()?;
                 self.spend(previous.as_ref().map_or(0, |entry| entry.object.cost()))?;
                 versions.insert(key, previous);
             }
@@ -345,7 +347,8 @@ impl HistoryReader {
             if FLEETING.contains(&resource) || (namespace.is_empty() && name.is_none()) {
                 return Ok(None);
             }
-            let (parts, mut versions) = (scope.parts(), BTreeMap::new());
+            let parts = scope.parts();
+            let mut versions = BTreeMap::new();
             for block in deletions.of(resource, namespace, name, revision) {
                 self.spend(0)?;
                 for record in block?.iter().filter(|record| undone.contains(&record.revision)) {

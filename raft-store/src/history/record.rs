@@ -127,9 +127,12 @@ impl StorableChange for HistoryRecord {
 
 impl HistoryRecord {
     pub(super) fn of(change: &Change, time_us: i64) -> Self {
-        let (revision, kind, origin) = (change.revision, change.kind, change.origin.clone());
+        let revision = change.revision;
+        let kind = change.kind;
+        let origin = change.origin.clone();
         let previous = PreviousVersion::Shared(change.previous.clone());
-        let (visible, key) = (change.visible, change.key().clone());
+        let visible = change.visible;
+        let key = change.key().clone();
         Self {
             revision,
             visible,

@@ -35,7 +35,9 @@ impl HistoryInventory {
         });
         backlog.extent.until = until;
         backlog.unwritten.extend(std::mem::take(&mut self.recent), now);
-        (self.recent_bytes, self.recent_from, self.is_behind) = (0, until, true);
+        self.recent_bytes = 0;
+        self.recent_from = until;
+        self.is_behind = true;
     }
 
     /// Gives up everything on the disk.
@@ -50,7 +52,8 @@ impl HistoryInventory {
                 .chain(self.generations.drain(..))
                 .map(|(_, generation)| generation),
         );
-        (self.deletions, self.is_behind) = (None, false);
+        self.deletions = None;
+        self.is_behind = false;
         self.incarnation += 1;
     }
 }

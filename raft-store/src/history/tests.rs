@@ -39,10 +39,8 @@ struct Rig {
 
 impl Rig {
     fn new(retention: HistoryRetention) -> Self {
-        let (dir, machine) = (
-            tempfile::tempdir().unwrap(),
-            StateMachine::new(StoreState::default(), HashSeed(0)),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let machine = StateMachine::new(StoreState::default(), HashSeed(0));
         let clock = Arc::<Seconds>::default();
         let past = History::open(
             Some(dir.path().join("history")),
@@ -226,7 +224,8 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
     }
     assert!(rig.past.inventory().generations.len() > 1);
     assert_eq!(rig.check(), 400);
-    let (mut reader, mut revisions) = (rig.past.reader(), Vec::new());
+    let mut reader = rig.past.reader();
+    let mut revisions = Vec::new();
     reader
         .changes(Revision(u64::MAX), &mut |record| {
             Ok((revisions.push(record.revision.0), true).1)

@@ -110,7 +110,8 @@ pub(super) fn read(
 
 fn header(bytes: &Bytes, sequence: u64) -> Option<(FramePosition, usize)> {
     let mut header = bytes.get(..HEADER_BYTES)?;
-    let (crc, length) = (header.get_u32(), HEADER_BYTES + header.get_u32() as usize);
+    let crc = header.get_u32();
+    let length = HEADER_BYTES + header.get_u32() as usize;
     (header.get_u64() == sequence && length <= bytes.len())
         .then_some((FramePosition { sequence, crc }, length))
 }

@@ -93,7 +93,8 @@ impl InUse {
 /// The process that has locked a directory, if the kernel shows it to this one.
 fn holder(dir: &Path) -> Option<LockOwner> {
     let found = fs::metadata(dir).ok()?;
-    let (device, inode) = (found.dev(), found.ino());
+    let device = found.dev();
+    let inode = found.ino();
     let file = format!(
         "{:02x}:{:02x}:{inode}",
         rustix::fs::major(device),

@@ -47,7 +47,9 @@ pub(crate) fn check_unused(dir: &Path) -> io::Result<()> {
 
 /// Decodes the frames at the beginning of a log into batches.
 pub(crate) fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<LogOp>>> {
-    let (mut position, mut offset, mut batches) = (frame::FramePosition::default(), 0, Vec::new());
+    let mut position = frame::FramePosition::default();
+    let mut offset = 0;
+    let mut batches = Vec::new();
     while let Some((next, ops, length)) = frame::read(&bytes.slice(offset..), position)? {
         position = next;
         offset += length;
@@ -58,7 +60,9 @@ pub(crate) fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<LogOp>>> {
 
 /// Encodes batches as the first frames of a log.
 pub(crate) fn framed(batches: &[Vec<LogOp>]) -> Bytes {
-    let (mut position, mut frame, mut all) = (frame::FramePosition::default(), Vec::new(), Vec::new());
+    let mut position = frame::FramePosition::default();
+    let mut frame = Vec::new();
+    let mut all = Vec::new();
     for ops in batches {
         position = frame::write(&mut frame, position, ops);
         all.extend_from_slice(&frame);

@@ -27,7 +27,8 @@ pub(super) fn swap(dir: &Path) -> io::Result<()> {
 
 /// Completes or undoes a replacement that a crash has interrupted.
 pub(super) fn finish(dir: &Path) -> io::Result<()> {
-    let (copy, old) = (beside(dir, "new"), beside(dir, "old"));
+    let copy = beside(dir, "new");
+    let old = beside(dir, "old");
     if old.exists() && !dir.exists() {
         rename(if copy.exists() { &copy } else { &old }, dir)?;
     }

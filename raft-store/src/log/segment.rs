@@ -58,11 +58,14 @@ pub(super) fn records(dir: &Path, span: &RecordSpan) -> io::Result<Vec<LogRecord
         before,
     } = span.frames;
     let encoded = read_at(&File::open(path(dir, segment))?, offset as u64, bytes)?;
-    let (mut position, mut read, mut found) = (before, 0, BTreeMap::new());
+    let mut position = before;
+    let mut read = 0;
+    let mut found = BTreeMap::new();
     while read < bytes {
         let frame = frame::read(&encoded.slice(read..), position)?;
         let (next, ops, length) = frame.ok_or_else(|| damaged("a frame of the log has changed on disk"))?;
-        (position, read) = (next, read + length);
+        position = next;
+        read = read + length;
         for op in ops {
             let LogOp::Append(records) = op else { continue };
             let wanted = records

@@ -98,7 +98,8 @@ impl Model {
 
     /// A range around the newer half of the records. It usually starts and ends in the middle of a batch.
     fn some_range(&self) -> Range<u64> {
-        let (next, length) = (self.next_index(), self.records.len() as u64);
+        let next = self.next_index();
+        let length = self.records.len() as u64;
         next - length.div_ceil(2)..next.saturating_sub(length / 5) + 1
     }
 

@@ -42,7 +42,9 @@ pub(crate) struct Applier {
 
 impl AppliedState {
     pub(crate) fn new(machine: StateMachine, soundness: Arc<ConsistencyCheck>) -> Arc<Mutex<Self>> {
-        let (last_applied, membership, marks) = (None, StoredMembership::default(), Vec::new());
+        let last_applied = None;
+        let membership = StoredMembership::default();
+        let marks = Vec::new();
         Arc::new(Mutex::new(Self {
             machine,
             last_applied,
@@ -223,7 +225,8 @@ impl RaftStateMachine<TypeConfig> for Applier {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let (snapshots, contents) = (self.snapshots.clone(), self.core().contents());
+        let snapshots = self.snapshots.clone();
+        let contents = self.core().contents();
         SnapshotBuilder {
             snapshots,
             contents,

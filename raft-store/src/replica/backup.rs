@@ -113,7 +113,8 @@ impl FrozenState {
             .view_at(after.min(self.0.revision()))
             .ok()
             .filter(|view| view.revision() == after && view.hash() == hash)?;
-        let (mut body, mut transaction) = (Vec::new(), Transaction::default());
+        let mut body = Vec::new();
+        let mut transaction = Transaction::default();
         for change in self.0.history().after(after).ok()? {
             transaction.operations.push(match change.kind {
                 ChangeKind::Deleted => WriteOperation::Delete(change.key().clone()),
@@ -142,7 +143,8 @@ impl FrozenState {
     /// # Errors
     /// The frame is damaged, or does not follow this state.
     pub fn after(&self, frame: &ArchiveFrame) -> io::Result<Self> {
-        let (mut state, mut body) = (self.without_history(), &frame.body[..]);
+        let mut state = self.without_history();
+        let mut body = &frame.body[..];
         while !body.is_empty() {
             let command = proto::store::Command::decode_length_delimited(&mut body)
                 .ok()
@@ -161,7 +163,8 @@ impl FrozenState {
     /// The state at a revision of the history.
     pub fn rewound(&self, revision: Revision) -> Option<Self> {
         let view = self.0.view_at(revision.min(self.0.revision())).ok()?;
-        let (level, revision) = (self.0.feature_level(), view.revision());
+        let level = self.0.feature_level();
+        let revision = view.revision();
         Some(Self(StoreState::restored(
             level,
             revision,
@@ -248,7 +251,9 @@ impl ArchiveFrame {
         if head.split_off(HEAD - 4).get_u32() != crc32fast::hash(&head) {
             return Err(damaged("a frame of the archive has a wrong checksum"));
         }
-        let (length, time_ms, revision) = (head.get_u32(), head.get_i64(), Revision(head.get_u64()));
+        let length = head.get_u32();
+        let time_ms = head.get_i64();
+        let revision = Revision(head.get_u64());
         let hash = StateHash::from_bytes(&head.split_to(32)).expect("32 bytes");
         let Some(body) = take(length.into())? else {
             return Ok(None);

@@ -35,7 +35,8 @@ pub(crate) struct StateMark {
 
 impl StateMark {
     pub(crate) fn of(state: &StoreState, index: u64) -> Self {
-        let (revision, compacted) = (state.revision(), state.history().oldest());
+        let revision = state.revision();
+        let compacted = state.history().oldest();
         Self {
             index,
             revision,
@@ -65,7 +66,8 @@ impl StateMark {
     pub(super) fn read(mark: &wire::StateMark) -> Option<Self> {
         let is_comparable = mark.form == HashForm::at(mark.feature_level) as u32;
         let hash = is_comparable.then(|| StateHash::from_bytes(&mark.state_hash))??;
-        let (revision, compacted) = (Revision(mark.revision), Revision(mark.compacted));
+        let revision = Revision(mark.revision);
+        let compacted = Revision(mark.compacted);
         Some(Self {
             index: mark.index,
             revision,

@@ -76,7 +76,8 @@ pub enum RaiseLevelError {
 impl MemberLevel {
     /// Checks that the member supports a level.
     pub(crate) fn check(&self, wanted: u32) -> Result<(), RaiseLevelError> {
-        let (member, address) = (self.member.id, self.member.address.clone());
+        let member = self.member.id;
+        let address = self.member.address.clone();
         match self.supported.clone() {
             Ok(supported) if supported >= wanted => Ok(()),
             Ok(supported) => Err(RaiseLevelError::Unsupported {
@@ -184,7 +185,9 @@ impl Member {
 
     /// Checks that a newcomer supports the cluster's feature level, and runs in its role. At level 0 every version does.
     pub(super) async fn check_newcomer(&self, id: MemberId, peer: &RaftNode) -> Result<(), MembershipError> {
-        let (used, address, wanted) = (self.feature_level(), &peer.address, role(peer.is_witness));
+        let used = self.feature_level();
+        let address = &peer.address;
+        let wanted = role(peer.is_witness);
         if used == 0 {
             return Ok(());
         }

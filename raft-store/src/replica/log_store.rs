@@ -42,7 +42,9 @@ struct LogStoreInner {
 impl LogStore {
     /// An empty log that is lost when the process ends.
     pub(crate) fn in_memory() -> Self {
-        let (tail, writer, held_bytes_max) = (Mutex::default(), LogWriter::Discard, usize::MAX);
+        let tail = Mutex::default();
+        let writer = LogWriter::Discard;
+        let held_bytes_max = usize::MAX;
         let (is_alone, vitals) = Default::default();
         Self {
             shared: Arc::new(LogStoreInner {
@@ -233,7 +235,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let records = entries.iter().map(record).collect();
             [LogOp::Append(records)].into_iter().chain(committed).collect()
         };
-        let (vitals, began) = (self.shared.vitals.clone(), std::time::Instant::now());
+        let vitals = self.shared.vitals.clone();
+        let began = std::time::Instant::now();
         let (ending, ended) = self.is_alone().then(oneshot::channel::<()>).unzip();
         let done = move |result| {
             vitals.append.observe(began.elapsed());

@@ -51,7 +51,8 @@ impl RaftStorage {
     }
 
     fn opened(dir: &Path, space: &Arc<DiskSpace>) -> io::Result<Self> {
-        let (log, snapshots) = (dir.join(LOG), dir.join(SNAPSHOTS));
+        let log = dir.join(LOG);
+        let snapshots = dir.join(SNAPSHOTS);
         for path in [dir, &log, &snapshots] {
             DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         }

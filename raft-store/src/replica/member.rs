@@ -117,7 +117,8 @@ impl Member {
         context: EngineContext,
         seed: u64,
     ) -> Result<Self, OpenError> {
-        let (RaftStorage { backend, snapshots }, is_witness) = (medium, peers.is_witness());
+        let RaftStorage { backend, snapshots } = medium;
+        let is_witness = peers.is_witness();
         if is_witness && peers.begin() == BootstrapMode::NewCluster {
             return Err(OpenError::Role {
                 what: "a witness cannot found a cluster".into(),
@@ -129,7 +130,8 @@ impl Member {
             return Err(OpenError::Medium(error));
         }
         let log = open_log(backend, &context).await?;
-        let (core, alarm) = (context.core.clone(), context.alarm.clone());
+        let core = context.core.clone();
+        let alarm = context.alarm.clone();
         let applier = Applier::new(core, log.clone(), snapshots.clone(), alarm);
         if applier.last_applied() > log.last() {
             // Entries were committed by the other members and applied here, but the failed disk did not store them. The
@@ -164,7 +166,8 @@ impl Member {
         let (voters, members, listed): (Vec<u64>, usize, Option<bool>) = asking.await.map_err(refused)?;
         let is_sole = AtomicBool::new(voters == [id.0]);
         log.set_alone(voters == [id.0] && members == 1);
-        let (heard, metrics) = (Mutex::default(), raft.metrics());
+        let heard = Mutex::default();
+        let metrics = raft.metrics();
         let member = Self {
             raft,
             metrics,
@@ -399,11 +402,13 @@ impl Member {
     /// Calls `changed` on every change of the vote, the leader or the members, and returns the reason when the engine stops.
     pub(super) async fn follow(&self, mut changed: impl FnMut()) -> Fatal<TypeConfig> {
         // The whole metrics change several times for each write. They are published just after this part of them.
-        let (mut metrics, mut part) = (self.metrics(), self.raft.server_metrics());
+        let mut metrics = self.metrics();
+        let mut part = self.raft.server_metrics();
         let mut has_part = true;
         loop {
             let is_current = {
-                let (part, now) = (part.borrow_and_update().clone(), metrics.borrow_and_update());
+                let part = part.borrow_and_update().clone();
+                let now = metrics.borrow_and_update();
                 (part.vote, part.state, part.current_leader) == (now.vote, now.state, now.current_leader)
                     && part.membership_config == now.membership_config
                     && part.committed_membership_config == now.committed_membership_config
@@ -592,11 +597,9 @@ async fn open_log(
     let Some(backend) = backend else {
         return Ok(LogStore::in_memory());
     };
-    let (held, alarm, vitals) = (
-        context.log_held_bytes_max,
-        context.alarm.clone(),
-        context.vitals.clone(),
-    );
+    let held = context.log_held_bytes_max;
+    let alarm = context.alarm.clone();
+    let vitals = context.vitals.clone();
     let has_own_thread = context.has_own_thread;
     let opened = if backend.is_inline() {
         LogStore::open(backend, held, has_own_thread, alarm, vitals)

@@ -191,7 +191,8 @@ impl Member {
         }
         let known = members.iter().find(|member| member.id == id);
         if let Some(known) = known.filter(|known| known.is_witness != peer.is_witness) {
-            let (is, wanted) = (role(known.is_witness), role(peer.is_witness));
+            let is = role(known.is_witness);
+            let wanted = role(peer.is_witness);
             let reason = format!(
                 "member {id} is a {is}; to make it a {wanted}, remove it and let it join without data"
             );
@@ -298,7 +299,8 @@ impl Member {
             .filter(|member| member.is_voter && member.id != id)
             .map(|member| member.id)
             .collect();
-        let (voters, deadline) = (left.len(), Instant::now() + HEARING_MAX);
+        let voters = left.len();
+        let deadline = Instant::now() + HEARING_MAX;
         loop {
             let answered = self.answered();
             let is_live = |voter: &&MemberId| {
@@ -522,7 +524,8 @@ impl Member {
     }
 
     fn heir(&self) -> Option<u64> {
-        let (members, answered) = (self.members(), self.answered());
+        let members = self.members();
+        let answered = self.answered();
         // A witness keeps up the quorum while all other servers are down. A transfer to one of them would only interrupt writes.
         let has_witness = members.iter().any(|member| member.is_witness && member.is_voter);
         let is_live = |id| {
@@ -557,7 +560,8 @@ impl Member {
         &self,
         request: wire::AdmitRequest,
     ) -> Result<wire::AdmitReply, PeerRefusal> {
-        let (is_witness, newcomer) = (request.witness.is_some(), request.witness.or(request.member));
+        let is_witness = request.witness.is_some();
+        let newcomer = request.witness.or(request.member);
         let stored::Member { id, address, .. } = newcomer.ok_or_else(|| PeerRefusal::Malformed {
             what: "`member` is missing".into(),
         })?;

@@ -42,7 +42,8 @@ pub enum AnnounceOutcome {
 impl Member {
     /// Tells the address of this member to the others. `elsewhere` has further addresses at which they may answer.
     pub(super) async fn announce(&self, elsewhere: Vec<stored::Member>) -> AnnounceOutcome {
-        let (members, Some(own)) = (self.members(), self.own_address()) else {
+        let members = self.members();
+        let Some(own) = self.own_address() else {
             return AnnounceOutcome::Listed;
         };
         if members

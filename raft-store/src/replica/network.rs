@@ -116,7 +116,8 @@ impl PeerClientFactory {
             pace,
             book,
         } = self.clone();
-        let (address, book) = (address.to_owned(), Some(book));
+        let address = address.to_owned();
+        let book = Some(book);
         PeerClient {
             me,
             member,
@@ -302,7 +303,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let (member, pace) = (self.member.0, self.pace.clone());
+        let member = self.member.0;
+        let pace = self.pace.clone();
         std::future::ready(Ok(appends::replies(self, member, pace, input.boxed(), option))).boxed()
     }
 

@@ -131,7 +131,8 @@ impl Member {
         request: wire::AppendRequest,
     ) -> Result<wire::AppendReply, PeerRefusal> {
         use wire::append_reply::Reply;
-        let (is_heartbeat, agreed) = (request.entries.is_empty(), request.agreed.clone());
+        let is_heartbeat = request.entries.is_empty();
+        let agreed = request.agreed.clone();
         let request = read_append(request)?;
         let last = request.last_log_id();
         let answer = self.raft().append_entries(request).await.map_err(stopped)?;

@@ -7,7 +7,8 @@ use crate::raft_metrics::RaftProgress;
 
 impl Member {
     pub(super) fn progress(&self) -> RaftProgress {
-        let (log_bytes, snapshot_bytes) = (self.log().bytes() as u64, self.snapshots().bytes());
+        let log_bytes = self.log().bytes() as u64;
+        let snapshot_bytes = self.snapshots().bytes();
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
         let index = |position: &Option<super::types::LogId>| position.as_ref().map_or(0, |id| id.index());

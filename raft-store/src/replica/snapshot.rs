@@ -387,7 +387,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotBytes;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let (snapshots, contents) = (self.snapshots.clone(), self.contents.clone());
+        let snapshots = self.snapshots.clone();
+        let contents = self.contents.clone();
         let guard = self.alarm.guard("the snapshot builder");
         let image = if snapshots.waits() {
             let save = move || {

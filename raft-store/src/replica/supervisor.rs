@@ -120,7 +120,8 @@ impl Replica {
         let machine = StateMachine::new(StoreState::default(), seams.hash_seed);
         let shared = machine.shared().clone();
         let soundness = Arc::new(ConsistencyCheck::new(id.0));
-        let (core, arrivals) = (AppliedState::new(machine, soundness.clone()), Arc::default());
+        let core = AppliedState::new(machine, soundness.clone());
+        let arrivals = Arc::default();
         let seams = seams.clone();
         let half_changed = watch::Sender::new(false);
         let factory = Arc::new(EngineFactory {
@@ -139,10 +140,8 @@ impl Replica {
             half_changed,
         });
         let running = Arc::new(ArcSwap::from_pointee(factory.member().await?));
-        let ((forwarder, forwarding), (gate, reading)) = (
-            ProposalForwarder::new(factory.seams.random.next()),
-            ReadGate::new(),
-        );
+        let (forwarder, forwarding) = ProposalForwarder::new(factory.seams.random.next());
+        let (gate, reading) = ReadGate::new();
         let (submitter, batcher) = ProposalSubmitter::new();
         Ok((
             Self {
@@ -182,7 +181,8 @@ impl Replica {
         if !self.has_peers() {
             return;
         }
-        let (mut half_changed, mut found) = (self.factory.half_changed.subscribe(), None);
+        let mut half_changed = self.factory.half_changed.subscribe();
+        let mut found = None;
         loop {
             let _ = half_changed.wait_for(|is_half| *is_half).await;
             tokio::time::sleep(SETTLE_INTERVAL).await;
@@ -273,7 +273,8 @@ impl Replica {
         let deadline = Instant::now() + LEADER_WAIT_MAX;
         loop {
             let member = self.member();
-            let (own, proposed) = (member.clone(), command.clone());
+            let own = member.clone();
+            let proposed = command.clone();
             let writing = self.uncancellable(async move { own.write(proposed).await });
             let written = tokio::time::timeout(COMMIT_WAIT_MAX, writing)
                 .await
@@ -372,7 +373,8 @@ impl Replica {
             what: "`envelope` is missing".into(),
         })?;
         if *envelope.cluster != *peering.cluster {
-            let (theirs, ours) = (envelope.cluster.clone(), peering.cluster.to_string());
+            let theirs = envelope.cluster.clone();
+            let ours = peering.cluster.to_string();
             return Err(PeerRefusal::Cluster { theirs, ours });
         }
         // A new member does not know the ids of the others yet.
@@ -491,7 +493,8 @@ impl Replica {
 
     /// Takes a snapshot of the applied state and purges the log that it replaces.
     pub(crate) async fn snapshot(&self, limits: &StoreLimits) -> Result<(), StoreReadError> {
-        let (member, limits) = (self.member(), *limits);
+        let member = self.member();
+        let limits = *limits;
         self.uncancellable(async move { member.snapshot(&limits).await })
             .await
             .unwrap_or(Err(StoreReadError::Stopped))
@@ -512,11 +515,13 @@ impl Replica {
     ) {
         loop {
             let member = self.member();
-            let (mut seen, mut noted) = (None, 0);
+            let mut seen = None;
+            let mut noted = 0;
             let changed = || {
                 member.note_leader(&mut noted);
                 publish(&leadership, member.leads());
-                let (position, is_settled) = (member.membership_position(), member.is_settled());
+                let position = member.membership_position();
+                let is_settled = member.is_settled();
                 publish(
                     &self.factory.half_changed,
                     member.leads().is_some() && !is_settled,

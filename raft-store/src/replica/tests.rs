@@ -46,7 +46,9 @@ fn step() -> impl Strategy<Value = LogStoreStep> {
 /// Compares a log with one that keeps all entries in memory.
 async fn agrees_with_memory(mut log: LogStore, steps: &[LogStoreStep]) -> Result<(), TestCaseError> {
     let mut whole = LogStore::in_memory();
-    let (mut next, mut applied, mut purged) = (0_u64, 0_u64, 0_u64);
+    let mut next = 0_u64;
+    let mut applied = 0_u64;
+    let mut purged = 0_u64;
     for step in steps {
         match step {
             LogStoreStep::Append(count) => {
@@ -73,10 +75,8 @@ async fn agrees_with_memory(mut log: LogStore, steps: &[LogStoreStep]) -> Result
             }
             LogStoreStep::Read { from, length } => {
                 let range = *from..from + length;
-                let (read, expected) = (
-                    log.try_get_log_entries(range.clone()).await?,
-                    whole.try_get_log_entries(range).await?,
-                );
+                let read = log.try_get_log_entries(range.clone()).await?;
+                let expected = whole.try_get_log_entries(range).await?;
                 prop_assert_eq!(read, expected);
             }
             LogStoreStep::Apply { .. } | LogStoreStep::Truncate { .. } | LogStoreStep::Purge { .. } => {}

@@ -105,10 +105,8 @@ fn again<M: Message + Default>(
 }
 
 fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, PeerRefusal> {
-    let (envelope, agreed) = (
-        request.envelope.clone(),
-        request.agreed.as_ref().and_then(StateMark::read),
-    );
+    let envelope = request.envelope.clone();
+    let agreed = request.agreed.as_ref().and_then(StateMark::read);
     let read = peer_requests::read_append(request)?;
     Ok(wire::AppendRequest {
         envelope,

@@ -203,7 +203,8 @@ fn difference(state: &StoreState, earlier: &View) -> (Vec<WriteOperation>, Rewin
         Ok(changes) => changes.map(|change| change.key()).collect(),
         Err(_) => written_keys(present, earlier),
     };
-    let (mut operations, mut counts) = (Vec::new(), RewindSummary::default());
+    let mut operations = Vec::new();
+    let mut counts = RewindSummary::default();
     for key in keys {
         let (operation, count) = match (present.entry(key), earlier.entry(key)) {
             (Some(present), Some(earlier)) if present.object == earlier.object => continue,
@@ -235,7 +236,9 @@ fn written_keys<'a>(present: &'a View, earlier: &'a View) -> BTreeSet<&'a Key> {
 
 /// Divides operations into transactions of a size that the store accepts.
 fn parts(operations: Vec<WriteOperation>) -> Vec<Vec<WriteOperation>> {
-    let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let mut bytes = 0;
     for operation in operations {
         if let WriteOperation::Put(object) = &operation {
             bytes += object.cost();

@@ -29,7 +29,8 @@ fn renewal(name: &str) -> Transaction {
 /// Proposes after a quiet time, two milliseconds apart. Returns the number of syncs, and the time until the last answer.
 async fn in_turn(computer: &Computer, store: &Store, transactions: Vec<Transaction>) -> (u64, Duration) {
     sleep(10 * SECOND).await;
-    let (syncs, began) = (computer.disk.commits(), Instant::now());
+    let syncs = computer.disk.commits();
+    let began = Instant::now();
     let propose = async |(place, transaction)| {
         sleep(2 * place * MILLISECOND).await;
         applied(store, transaction).await
@@ -65,7 +66,8 @@ impl Clock for VirtualClock {
 #[tokio::test(start_paused = true)]
 async fn a_compaction_for_age_shares_the_next_sync_or_takes_its_own() {
     let computer = Computer::default();
-    let (disk, snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
+    let disk = computer.disk.clone();
+    let snapshot = computer.memory_snapshot.clone();
     let medium = move || Ok(RaftStorage::new(Box::new(FaultyBackend::open(&disk)), &snapshot));
     let seams = Env {
         clock: std::sync::Arc::new(VirtualClock(Instant::now())),

@@ -156,7 +156,8 @@ impl LogBackend for Slow {
 #[tokio::test(start_paused = true)]
 async fn a_sole_voter_is_known_as_such_from_its_first_start() {
     let computer = Computer::default();
-    let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
+    let disk = computer.disk.clone();
+    let memory_snapshot = computer.memory_snapshot.clone();
     let medium = move || {
         Ok(RaftStorage::new(
             Box::new(Slow(FaultyBackend::open(&disk))),

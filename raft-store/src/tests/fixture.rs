@@ -79,7 +79,8 @@ impl Computer {
     }
 
     async fn boot_on(&self, open: fn(&FaultyDisk) -> FaultyBackend) -> Store {
-        let (disk, memory_snapshot) = (self.disk.clone(), self.memory_snapshot.clone());
+        let disk = self.disk.clone();
+        let memory_snapshot = self.memory_snapshot.clone();
         let medium = move || Ok(RaftStorage::new(Box::new(open(&disk)), &memory_snapshot));
         Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1))
             .await

@@ -24,7 +24,8 @@ async fn a_raised_level_is_replicated_and_survives_restarts_and_snapshots() {
     applied(&trio.stores[0], put("c", "v")).await;
     assert_eq!(levels(&trio).await, [0; 3]);
     let leader = trio.leader(&[0, 1, 2]).await;
-    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
 
     assert_eq!(
         trio.stores[follower].raise_feature_level().await,
@@ -66,7 +67,8 @@ async fn the_level_is_not_raised_while_a_member_does_not_support_it() {
     let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let other = (leader + 1) % 3;
-    let (member, address) = (MemberId(other as u64 + 1), format!("member-{}", other + 1));
+    let member = MemberId(other as u64 + 1);
+    let address = format!("member-{}", other + 1);
 
     trio.wires.set_old(member, true);
     let refused = trio.stores[leader].raise_feature_level().await;
@@ -175,7 +177,8 @@ async fn a_store_does_not_start_with_a_level_that_it_does_not_support() {
     let mut entry = LogEntry::decode(last.bytes.slice(1..)).expect("a log entry");
     let position = entry.position.as_mut().expect("every entry has one");
     position.index += 1;
-    let (index, level) = (position.index, FEATURE_LEVEL_MAX + 1);
+    let index = position.index;
+    let level = FEATURE_LEVEL_MAX + 1;
     let body = Some(Body::RaiseFeatureLevel(RaiseFeatureLevel {
         level,
         membership: 0,

@@ -328,7 +328,8 @@ async fn a_snapshot_that_is_older_than_the_log_is_not_installed() {
 /// write.
 #[tokio::test(start_paused = true)]
 async fn a_learner_of_a_sole_voter_catches_up_while_nothing_is_written() {
-    let (wires, computers) = (TestNetwork::default(), <[Computer; 2]>::default());
+    let wires = TestNetwork::default();
+    let computers = <[Computer; 2]>::default();
     let voter = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
     applied(&voter, put("c", "v")).await;
     // The new member is not running, so it stays a learner.
@@ -406,7 +407,8 @@ async fn a_leader_transfers_leadership_before_it_is_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn the_last_voter_is_in_contact_until_it_needs_another_one() {
-    let (wires, computers) = (TestNetwork::default(), <[Computer; 3]>::default());
+    let wires = TestNetwork::default();
+    let computers = <[Computer; 3]>::default();
     let voter = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
     let keeps_contact = async || {
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -468,7 +470,8 @@ async fn a_member_that_the_quorum_needs_is_not_removed() {
 async fn a_removed_member_can_find_out() {
     let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
-    let [away, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    let away = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let id = MemberId(away as u64 + 1);
     trio.wires.cut(id);
     assert!(!trio.stores[away].is_removed().await, "no member answers");

@@ -80,7 +80,8 @@ async fn a_backup_and_its_archive_lead_to_each_revision_and_show_any_damage() {
         .await
         .expect("opens");
     applied(&store, put("a", "one")).await;
-    let (mut snapshot, base) = (Vec::new(), (store.revision(), store.hash()));
+    let mut snapshot = Vec::new();
+    let base = (store.revision(), store.hash());
     store.frozen().write(&mut snapshot).expect("a vector grows");
     let middle = applied(&store, put("a", "two")).await;
     applied(&store, delete("a")).await;

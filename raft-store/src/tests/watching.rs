@@ -110,7 +110,8 @@ async fn each_topic_has_the_changes_that_concern_its_interest() {
     let watch = |interest: &Interest| store.watch(interest.clone(), Revision::ZERO).expect("in history");
     let mut watchers = Vec::from_iter(interests.iter().map(watch));
     watchers.push(watch(&all()).named("a").expect("in history"));
-    let (mut received, mut state) = (vec![Vec::new(); watchers.len()], 1_u64);
+    let mut received = vec![Vec::new(); watchers.len()];
+    let mut state = 1_u64;
     let mut choose = |one: &'static str, other: &'static str| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         if state >> 63 == 0 { one } else { other }

@@ -96,7 +96,9 @@ impl PeerTransport for End {
         address: &str,
         request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerReply, TransportError>> {
-        let (wires, me, address) = (self.wires.clone(), self.me, address.to_owned());
+        let wires = self.wires.clone();
+        let me = self.me;
+        let address = address.to_owned();
         let lost = |may_have_arrived| TransportError {
             reason: "cut".into(),
             may_have_arrived,
@@ -114,7 +116,8 @@ impl PeerTransport for End {
             let is_doubled =
                 wires.twice.load(Ordering::Relaxed) && matches!(request, PeerRequest::Propose(_));
             if is_doubled {
-                let (again, store) = (request.clone(), store.clone());
+                let again = request.clone();
+                let store = store.clone();
                 tokio::spawn(async move { store.answer(again).await });
             }
             let reply = store.answer(request).await;
@@ -222,7 +225,8 @@ impl TestNetwork {
         address: &str,
         is_witness: bool,
     ) -> Result<Store, OpenError> {
-        let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
+        let disk = computer.disk.clone();
+        let memory_snapshot = computer.memory_snapshot.clone();
         let medium = move || {
             Ok(RaftStorage::new(
                 Box::new(FaultyBackend::open(&disk)),
@@ -295,7 +299,8 @@ pub(super) struct ThreeVoters {
 
 impl ThreeVoters {
     pub(super) async fn new() -> Self {
-        let (wires, computers) = (TestNetwork::default(), <[Computer; 3]>::default());
+        let wires = TestNetwork::default();
+        let computers = <[Computer; 3]>::default();
         let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
         let second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
         let third = wires.boot(&computers[2], 3, BootstrapMode::Join).await;

@@ -28,7 +28,8 @@ async fn witness(wires: &TestNetwork, computer: &Computer, member: u64) -> Store
 
 /// Member 1 leads.
 async fn pair_and_witness() -> ThreeVoters {
-    let (wires, computers) = (TestNetwork::default(), <[Computer; 3]>::default());
+    let wires = TestNetwork::default();
+    let computers = <[Computer; 3]>::default();
     let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
     let second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
     let third = witness(&wires, &computers[2], 3).await;
@@ -166,7 +167,8 @@ async fn leadership_is_not_transferred_to_a_witness_or_to_a_silent_server() {
 
 #[tokio::test(start_paused = true)]
 async fn a_witness_needs_the_feature_level_and_its_own_role() {
-    let (wires, computers) = (TestNetwork::default(), <[Computer; 4]>::default());
+    let wires = TestNetwork::default();
+    let computers = <[Computer; 4]>::default();
     let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
     let _server = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
     let _witnesses = (

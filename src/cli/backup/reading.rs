@@ -41,7 +41,8 @@ impl VolumeRepositories<'_> {
         if repositories.is_empty() {
             return Ok(String::new());
         }
-        let (password, mut rows) = (self.password().await, Vec::new());
+        let password = self.password().await;
+        let mut rows = Vec::new();
         for repository in repositories {
             let snapshots = opened(&repository, password.as_ref()).await.unwrap_or_default();
             let mut times: Vec<Timestamp> = snapshots.iter().map(|snapshot| snapshot.time).collect();
@@ -75,7 +76,9 @@ impl VolumeRepositories<'_> {
         } else {
             self.password().await
         };
-        let (mut listed, mut rows, mut unread) = (Vec::new(), Vec::new(), None);
+        let mut listed = Vec::new();
+        let mut rows = Vec::new();
+        let mut unread = None;
         for repository in &repositories {
             let snapshots = opened(repository, password.as_ref())
                 .await
@@ -89,15 +92,16 @@ impl VolumeRepositories<'_> {
                     Vec::new()
                 });
             for snapshot in snapshots {
-                let (ResticSnapshot { id, time, bytes, .. }, kind) =
-                    (&snapshot, backups::kind_tag(backups::described(&snapshot).kind));
+                let ResticSnapshot { id, time, bytes, .. } = &snapshot;
+                let kind = backups::kind_tag(backups::described(&snapshot).kind);
                 let [namespace, claim, node] =
                     ["namespace", "claim", "node"].map(|name| backups::tag(&snapshot, name));
                 listed.push(json!({
                     "volume": repository.volume, "namespace": namespace, "claim": claim, "node": node,
                     "time": time, "bytes": bytes, "kind": kind, "snapshot": id,
                 }));
-                let (time, id) = (format!("{time:.0}"), id.chars().take(8).collect());
+                let time = format!("{time:.0}");
+                let id = id.chars().take(8).collect();
                 rows.push(vec![
                     claim_of(&snapshot),
                     time,
@@ -149,7 +153,8 @@ impl VolumeRepositories<'_> {
         } else {
             self.password().await
         };
-        let (dir, password) = (self.dir, password.as_ref());
+        let dir = self.dir;
+        let password = password.as_ref();
         let verifier = CompletenessCheck {
             dir,
             backup,
@@ -158,7 +163,8 @@ impl VolumeRepositories<'_> {
             is_own_password: is_own,
             share: DataSubset::ALL,
         };
-        let (mut checked, mut failures) = (Vec::new(), Vec::new());
+        let mut checked = Vec::new();
+        let mut failures = Vec::new();
         for repository in &repositories {
             let label = BuiltInVolume::read(&state, &repository.volume)
                 .map_or(repository.volume.to_string(), |one| one.label());
@@ -222,7 +228,8 @@ async fn opened(
 fn described(checked: &[VerifiedRepository]) -> String {
     let count = |is_decrypted: bool| {
         let these = checked.iter().filter(|one| one.is_decrypted == is_decrypted);
-        let (volumes, backups) = (these.clone().count(), these.map(|one| one.backups).sum::<usize>());
+        let volumes = these.clone().count();
+        let backups = these.map(|one| one.backups).sum::<usize>();
         let plural = |count: usize| if count == 1 { "" } else { "s" };
         (volumes > 0).then(|| {
             format!(

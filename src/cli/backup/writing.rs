@@ -115,7 +115,8 @@ fn describe_images(
             .map(|why| safe(&format!("! the backup lacks the pushed image {why}"))),
     );
     if !digests.is_empty() || !missing.is_empty() {
-        (json["images"], json["missingImages"]) = (json!(digests), json!(missing));
+        json["images"] = json!(digests);
+        json["missingImages"] = json!(missing);
     }
     Ok(())
 }
@@ -139,7 +140,8 @@ impl VolumeInclusionFlags {
 
 /// Changes the setting of the cluster.
 pub(super) async fn set_interval(connection: &ConnectionFlags, interval: &str) -> Result<(), Failure> {
-    let (client, data) = (connection.client()?, json!({SETTING.0: interval}));
+    let client = connection.client()?;
+    let data = json!({SETTING.0: interval});
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": SETTINGS_NAME}, "data": data});
     let applied = client

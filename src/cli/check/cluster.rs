@@ -39,8 +39,10 @@ impl CheckClusterArgs {
             retry: Duration::from_secs(self.retry),
         };
         let findings = run(async {
-            let (client, stop) = (self.connection.client()?, CancellationToken::new());
-            let (ended, cancel) = (signals()?, stop.clone());
+            let client = self.connection.client()?;
+            let stop = CancellationToken::new();
+            let ended = signals()?;
+            let cancel = stop.clone();
             let mut hangup = signal(SignalKind::hangup()).step("cannot wait for SIGHUP")?;
             tokio::spawn(async move {
                 tokio::select! {

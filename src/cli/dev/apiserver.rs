@@ -195,7 +195,8 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, 
             .why("--insecure-port is not 0")
             .fix("use the secure port, as every Kubernetes since 1.20"));
     }
-    let (mut test, mut access) = (flags.test()?, flags.access.read()?);
+    let mut test = flags.test()?;
+    let mut access = flags.access.read()?;
     if is_exact {
         let shared = SharedFlags {
             disabled_plugins: &flags.disable_admission_plugins,

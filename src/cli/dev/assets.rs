@@ -77,10 +77,8 @@ fn replace(
     name: &str,
     create: impl FnOnce(&Path) -> std::io::Result<()>,
 ) -> Result<(), Failure> {
-    let (new, program) = (
-        folder.join(format!(".{name}-{}", std::process::id())),
-        folder.join(name),
-    );
+    let new = folder.join(format!(".{name}-{}", std::process::id()));
+    let program = folder.join(name);
     create(&new)
         .and_then(|()| std::fs::rename(&new, &program))
         .step(&format!("cannot create {}", program.display()))
@@ -157,7 +155,8 @@ mod tests {
     #[test]
     fn kubectl_is_never_kontiki_itself() {
         let folder = std::env::temp_dir().join(format!("kontiki-assets-{}", std::process::id()));
-        let (own, other) = (folder.join("own"), folder.join("other"));
+        let own = folder.join("own");
+        let other = folder.join("other");
         for folder in [&own, &other] {
             std::fs::create_dir_all(folder).expect("a folder");
         }

@@ -51,7 +51,8 @@ impl DevRunArgs {
         let status = run_server(async {
             let server = ServerHandle::start(config).await?;
             define(&server.admin(), &definitions).await?;
-            let (ms, count) = (began.elapsed().as_millis(), definitions.len());
+            let ms = began.elapsed().as_millis();
+            let count = definitions.len();
             tracing::info!("ready in {ms} ms, {count} CustomResourceDefinitions established");
             let mut command = Command::new(&self.command[0]);
             command

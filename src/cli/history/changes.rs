@@ -42,11 +42,10 @@ async fn fetch(
     to: &str,
     automatic: &str,
 ) -> Result<(Vec<Value>, Value), Failure> {
-    let (from, namespace) = (
-        diff.from.to_string(),
-        diff.namespace.as_deref().unwrap_or_default(),
-    );
-    let (mut report, mut changes) = (json!({"continue": to}), Vec::new());
+    let from = diff.from.to_string();
+    let namespace = diff.namespace.as_deref().unwrap_or_default();
+    let mut report = json!({"continue": to});
+    let mut changes = Vec::new();
     // Scripts get the part of the range that the history has, and its beginning in `since`.
     let strict = if diff.output.is_json() { "" } else { "true" };
     while let Some(to) = report["continue"]

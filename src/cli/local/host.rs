@@ -95,7 +95,8 @@ impl HostProcessArgs {
     }
 
     fn audit(&self) -> compose::AuditConfig {
-        let (file_bytes_max, backups_max) = (self.audit_log_maxsize << 20, self.audit_log_maxbackup);
+        let file_bytes_max = self.audit_log_maxsize << 20;
+        let backups_max = self.audit_log_maxbackup;
         compose::AuditConfig {
             file_bytes_max,
             backups_max,
@@ -222,16 +223,15 @@ impl HostProcessArgs {
     fn serve_witness(self, cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure> {
         let settings = LocalSettings::read(cluster)?;
         enter(host)?;
-        let (dir, address) = (
-            host.dir().join(witness::FOLDER),
-            host.address_in(settings.ip_family.families()[0]),
-        );
+        let dir = host.dir().join(witness::FOLDER);
+        let address = host.address_in(settings.ip_family.families()[0]);
         let enrolment = match witness::is_enrolled(&dir) {
             true => None,
             false => Some(enrolment(host, Duration::from_secs(self.timeout))?),
         };
         let listener = listen(address, PEER_PORT).step("cannot listen on the peer port inside the host")?;
-        let (name, address) = (host.name.clone(), (address, PEER_PORT).into());
+        let name = host.name.clone();
+        let address = (address, PEER_PORT).into();
         run(compose::witness::run(
             WitnessConfig {
                 dir,
@@ -329,7 +329,8 @@ fn node(
     features: EnabledComponents,
 ) -> NodeConfig {
     let load = about("image load FILE", &host.cluster().name);
-    let (dir, families) = (host.dir(), settings.ip_family.families());
+    let dir = host.dir();
+    let families = settings.ip_family.families();
     let (pods_dir, logs_dir) = match host.has_own_root() {
         true => ("/var/lib/kubelet".into(), "/var/log/pods".into()),
         false => (dir.join("kubelet"), dir.join("log/pods")),

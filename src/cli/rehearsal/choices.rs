@@ -65,10 +65,8 @@ impl BackupState {
         restore: &VolumeRestore,
         parts: &mut Vec<RestoreReportRow>,
     ) -> Result<BTreeSet<String>, Failure> {
-        let (folder, password) = (
-            VolumeBackupDestination::new(&restore.destination),
-            self.password(),
-        );
+        let folder = VolumeBackupDestination::new(&restore.destination);
+        let password = self.password();
         let mut by_namespace = BTreeMap::<String, BTreeMap<String, VolumeStates>>::new();
         for volume in
             BuiltInVolume::all(&self.state).filter(|volume| volume.bound_claim(&self.state).is_some())
@@ -77,10 +75,8 @@ impl BackupState {
                 Some(password) => folder.repository(&volume.name)?.snapshots(password).await?,
                 None => Vec::new(),
             };
-            let (claim, backups) = (
-                volume.claim.clone(),
-                Some(snapshots.iter().map(described).collect()),
-            );
+            let claim = volume.claim.clone();
+            let backups = Some(snapshots.iter().map(described).collect());
             let states = VolumeStates {
                 claim,
                 name: volume.name,

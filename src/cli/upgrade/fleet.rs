@@ -192,7 +192,8 @@ impl FleetFlags {
         lasting: Duration,
         fault: impl AsyncFn() -> Result<Option<String>, Failure>,
     ) -> Result<(), Failure> {
-        let (began, mut healthy_since) = (Instant::now(), None);
+        let began = Instant::now();
+        let mut healthy_since = None;
         run(async {
             loop {
                 match fault().await.unwrap_or_else(|failure| Some(failure.summary())) {

@@ -38,7 +38,8 @@ pub(super) async fn run(
             BackupReport::deserialize(&api.status().await.unwrap_or_default()["backups"]).unwrap_or_default()
         }
     };
-    (facts.backup, facts.is_archived) = (backups.last, backups.archives_to.is_some());
+    facts.backup = backups.last;
+    facts.is_archived = backups.archives_to.is_some();
     let store = api.get("/kontiki/v1/store", &[]).await.unwrap_or_default();
     let own = connection
         .server_dir()
@@ -98,10 +99,8 @@ async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
             .push(format!("the servers run {}", safe(text(&served["gitVersion"]))));
     }
     for node in items(&api.get("/api/v1/nodes", &[]).await?["items"]) {
-        let (name, version) = (
-            text(&node["metadata"]["name"]),
-            text(&node["status"]["nodeInfo"]["kubeletVersion"]),
-        );
+        let name = text(&node["metadata"]["name"]);
+        let version = text(&node["status"]["nodeInfo"]["kubeletVersion"]);
         if !can_follow(version, true) {
             facts.skews.push(format!("node {name} runs {}", safe(version)));
         }
@@ -122,7 +121,8 @@ async fn old_apis(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
         .await
         .unwrap_or_default();
     for resource in api.resources().await? {
-        let (name, mut resume) = (resource.qualified(), Value::Null);
+        let name = resource.qualified();
+        let mut resume = Value::Null;
         let definition = items(&defined["items"])
             .iter()
             .find(|one| one["metadata"]["name"] == name);

@@ -105,7 +105,8 @@ impl VolumeListArgs {
             .iter()
             .filter_map(OperationSummary::of)
             .collect();
-        let (users, operations) = (users(list_at(&pods, "items")), latest(&operations));
+        let users = users(list_at(&pods, "items"));
+        let operations = latest(&operations);
         let used = measure(api, &users).await;
         let rows = list_at(&claims, "items").iter().map(|claim| {
             let name = name_of(&claim["metadata"]);

@@ -21,7 +21,8 @@ pub(in crate::cli) async fn follow_restore(
     patience: Duration,
     progress: &ProgressReporter,
 ) -> Result<OperationResults, Failure> {
-    let (mut step, mut active) = (progress.step("data of the volumes"), Instant::now());
+    let mut step = progress.step("data of the volumes");
+    let mut active = Instant::now();
     let resource = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
     let mut why = "the server has not begun the restore".to_owned();
     while active.elapsed() < patience {

@@ -142,7 +142,8 @@ impl OperationResults {
                 is_replaced(claim) && (!claim.is_lost || record.kind() == OperationKind::Recover)
             };
             for claim in record.claims.iter().filter(has_way_back) {
-                let (namespace, name) = (quoted(&record.namespace), quoted(&format!("pvc/{}", claim.name)));
+                let namespace = quoted(&record.namespace);
+                let name = quoted(&format!("pvc/{}", claim.name));
                 let command =
                     format!("kontiki restore --volumes -n {namespace} {name} --at rev:{revision}{flags}");
                 all.push(UndoHint {
@@ -229,10 +230,8 @@ pub(super) fn state(operations: &[StoredOperation]) -> String {
     let Some(StoredOperation { id, record, .. }) = operations.iter().min_by_key(rank) else {
         return String::new();
     };
-    let (bytes, total) = (
-        size(&record.progress.bytes.into()),
-        size(&record.progress.total.into()),
-    );
+    let bytes = size(&record.progress.bytes.into());
+    let total = size(&record.progress.total.into());
     let doing = match record.phase {
         OperationPhase::Pending if record.message.is_empty() => "waiting".to_owned(),
         OperationPhase::Pending => record.message.clone(),

@@ -188,7 +188,8 @@ impl<'a> VolumeSession<'a> {
     }
 
     pub(super) async fn cancel(&self, id: &str) -> Result<OperationResults, Failure> {
-        let (operations, patch) = (self.named(id).await?, json!({"data": {CANCEL: "true"}}));
+        let operations = self.named(id).await?;
+        let patch = json!({"data": {CANCEL: "true"}});
         for operation in operations.iter().filter(|one| !one.record.phase.is_finished()) {
             let name = format!("{OPERATION}{}", operation.id);
             let patching = || {
@@ -231,10 +232,8 @@ impl<'a> VolumeSession<'a> {
             first.id.rsplit_once('-').map_or(&*first.id, |(id, _)| id)
         };
         // A failed step shows its first text again, so that names no state.
-        let (mut step, mut latest) = (
-            self.progress.step(&format!("operation {id}")),
-            operations.to_vec(),
-        );
+        let mut step = self.progress.step(&format!("operation {id}"));
+        let mut latest = operations.to_vec();
         let following = async {
             let mut signed = Instant::now();
             while !latest.iter().all(|one| one.record.phase.is_finished()) {
@@ -343,10 +342,8 @@ impl<'a> VolumeSession<'a> {
     }
 
     async fn named(&self, id: &str) -> Result<Vec<StoredOperation>, Failure> {
-        let (mut all, id) = (
-            self.operations(PATIENCE[0]).await?,
-            id.strip_prefix(OPERATION).unwrap_or(id),
-        );
+        let mut all = self.operations(PATIENCE[0]).await?;
+        let id = id.strip_prefix(OPERATION).unwrap_or(id);
         all.retain(|one| one.id == id || one.id.rsplit_once('-').is_some_and(|(command, _)| command == id));
         if all.is_empty() {
             return Err(

@@ -56,7 +56,9 @@ pub(super) fn spawn(
         prefers_ipvs: has_services && matches!(node.proxy_mode, ProxyMode::Auto | ProxyMode::Ipvs),
     };
     let verdict = NetworkReadiness::new(options.state_dir());
-    let (client, asked, kept) = (clients.proxy.clone(), verdict.clone(), verdict.clone());
+    let client = clients.proxy.clone();
+    let asked = verdict.clone();
+    let kept = verdict.clone();
     options.host_check = Some(nodeagent::HostCheck(Arc::new(move |is_ready| {
         asked.complaint(is_ready)
     })));

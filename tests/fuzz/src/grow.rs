@@ -115,7 +115,8 @@ pub fn objects(data: &[u8]) {
     let (line, _) = cut(data, b"\n");
     let (kind, entropy) = FuzzedKind::of(data);
     let (first, second) = entropy.split_at(entropy.len() / 2);
-    let (old, new) = (object(kind, first), object(kind, second));
+    let old = object(kind, first);
+    let new = object(kind, second);
     let alone = [line, b"\n", &bytes(&old)].concat();
     let both = [&alone[..], b"\n----\n", &bytes(&new)].concat();
     objects::body_json(&alone);

@@ -81,7 +81,8 @@ pub const GENERATORS: &[(&str, GrowthGenerator, u64)] = &[
 
 /// Runs the work for an input of this size on a small stack. Panics if it takes too much memory or CPU time.
 pub fn within(input_bytes: usize, work: impl FnOnce() + Send) {
-    let (memory, time) = (PeakAlloc.current_usage(), processor_time());
+    let memory = PeakAlloc.current_usage();
+    let time = processor_time();
     assert!(memory > 0, "PeakAlloc is not the global allocator");
     PeakAlloc.reset_peak_usage();
     std::thread::scope(|scope| {
@@ -93,10 +94,8 @@ pub fn within(input_bytes: usize, work: impl FnOnce() + Send) {
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
-    let (memory, time) = (
-        PeakAlloc.peak_usage().saturating_sub(memory),
-        processor_time() - time,
-    );
+    let memory = PeakAlloc.peak_usage().saturating_sub(memory);
+    let time = processor_time() - time;
     let memory_max = BYTES_PER_BYTE * input_bytes.min(PROPORTIONAL_BYTES_MAX) + BYTES_BESIDES;
     let time_max = TIME_PER_BYTE * u32::try_from(input_bytes).unwrap_or(u32::MAX) + TIME_BESIDES;
     assert!(

@@ -114,7 +114,8 @@ fn take(state: &mut StoreState, command: &Command, term: Term) {
 }
 
 fn restored(state: &StoreState) -> StoreState {
-    let (mut restorer, mut count) = (StateRestorer::new(state.feature_level()), 0);
+    let mut restorer = StateRestorer::new(state.feature_level());
+    let mut count = 0;
     let read = records::write(state, |record| {
         let record = Bytes::copy_from_slice(record);
         count += 1;
@@ -169,7 +170,8 @@ pub fn snapshot_records(data: &[u8]) {
             return;
         }
     }
-    let (mut first, mut last) = (None, 0);
+    let mut first = None;
+    let mut last = 0;
     for piece in pieces {
         let Ok(change) = store::Change::decode(piece) else {
             return;

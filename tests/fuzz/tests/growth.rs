@@ -33,10 +33,8 @@ fn no_input_costs_more_than_its_size_and_the_limits_allow() {
     )
     .expect("a lower limit");
     let wanted: Option<String> = from_env("KONTIKI_FUZZ_TARGET");
-    let (first, seconds) = (
-        from_env("KONTIKI_FUZZ_SEED").unwrap_or(0),
-        from_env("KONTIKI_FUZZ_SECONDS"),
-    );
+    let first = from_env("KONTIKI_FUZZ_SEED").unwrap_or(0);
+    let seconds = from_env("KONTIKI_FUZZ_SECONDS");
     let mut failed = Vec::new();
     for (name, generate, seeds) in GENERATORS
         .iter()

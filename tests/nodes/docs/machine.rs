@@ -111,7 +111,8 @@ impl Machine {
 
     /// The commands with the variables and the working directory that the previous step has left.
     fn script(&self, step: &CommandBlock, log: &Path) -> String {
-        let (state, log) = (self.folder.join("state"), log.display());
+        let state = self.folder.join("state");
+        let log = log.display();
         let state = state.display();
         let begin = format!(
             "[ ! -e {state} ] || . {state}\nexec >{log} 2>&1\n. \"$REPOSITORY/tests/nodes/docs/prepare.sh\"\n"

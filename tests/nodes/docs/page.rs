@@ -81,7 +81,10 @@ impl CommandBlock {
             match name {
                 "skip:" => step.skipped = Some(value.to_owned()),
                 "on" => step.machine = value.to_owned(),
-                "off" => (step.machine, step.is_lost) = (value.to_owned(), true),
+                "off" => {
+                    step.machine = value.to_owned();
+                    step.is_lost = true;
+                }
                 "background" => step.in_background = true,
                 "exit" => step.code = value.parse().context("an exit code")?,
                 _ => bail!("unknown directive {directive:?}"),

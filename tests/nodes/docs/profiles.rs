@@ -81,7 +81,8 @@ fn play(hosts: &Hosts, first: usize, profile: &str) -> Result<()> {
             &folder.path().join(role),
         )
     };
-    let (mut server, mut agent) = (start(first, "server")?, start(first + 1, "agent")?);
+    let mut server = start(first, "server")?;
+    let mut agent = start(first + 1, "agent")?;
     let step = |name: &str| {
         CommandBlock::new(
             0,
@@ -93,7 +94,8 @@ fn play(hosts: &Hosts, first: usize, profile: &str) -> Result<()> {
         )
     };
     for [of_server, of_agent] in STEPS {
-        let (one, other) = (step(of_server)?, step(of_agent)?);
+        let one = step(of_server)?;
+        let other = step(of_agent)?;
         let results = std::thread::scope(|scope| {
             let thread = scope.spawn(|| agent.play(&other));
             [

@@ -18,7 +18,8 @@ fn installations_start_their_own_containerd_or_keep_the_runtime_they_have() {
 
 /// Plays the parts of `runtime.sh` side by side, each on its own machine.
 fn play() -> Result<()> {
-    let (folder, hosts) = (tempfile::tempdir()?, Hosts::make(2)?);
+    let folder = tempfile::tempdir()?;
+    let hosts = Hosts::make(2)?;
     let programs = std::env::var("CONTAINERD").unwrap_or_default();
     let mut parts = Vec::new();
     for (host, name) in ["own", "foreign"].into_iter().enumerate() {

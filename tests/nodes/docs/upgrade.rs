@@ -99,7 +99,8 @@ fn play(names: &[&'static str], old: &str, story: &[&'static str]) -> Result<()>
         skipped::report!("the upgrade of all hosts ({reason})");
         return Ok(());
     }
-    let (folder, hosts) = (tempfile::tempdir()?, Hosts::make(names.len())?);
+    let folder = tempfile::tempdir()?;
+    let hosts = Hosts::make(names.len())?;
     let step = |part: &str| {
         CommandBlock::new(
             0,

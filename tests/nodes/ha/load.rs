@@ -89,7 +89,8 @@ impl Load {
             .as_str()
             .context("a list has a revision")?
             .to_owned();
-        let (tally, over) = (Arc::<Mutex<Tally>>::default(), Arc::<AtomicBool>::default());
+        let tally = Arc::<Mutex<Tally>>::default();
+        let over = Arc::<AtomicBool>::default();
         let mut clients: Vec<JoinHandle<()>> = (0..WRITERS)
             .map(|number| tokio::spawn(write(access.clone(), number, tally.clone(), over.clone())))
             .collect();

@@ -13,7 +13,8 @@ async fn the_address_in_the_kubeconfig_answers() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let (hosts, folder) = (Hosts::make(1)?, tempfile::tempdir()?);
+    let hosts = Hosts::make(1)?;
+    let folder = tempfile::tempdir()?;
     for (number, (flags, address)) in [
         ("", "172.31.7.1:6443"),
         ("--bind 127.0.0.1", "127.0.0.1:6443"),

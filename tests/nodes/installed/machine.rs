@@ -60,11 +60,11 @@ impl Machine {
             skipped::report!("{reason}");
             return Ok(None);
         }
-        let (_kubepods, _hosts, folder) = (lock_kubepods()?, Hosts::make(1)?, tempfile::tempdir()?);
-        let (server, disk) = (
-            ServerProcess::on(&_hosts, 0, folder.path(), name),
-            folder.path().join("machine"),
-        );
+        let _kubepods = lock_kubepods()?;
+        let _hosts = Hosts::make(1)?;
+        let folder = tempfile::tempdir()?;
+        let server = ServerProcess::on(&_hosts, 0, folder.path(), name);
+        let disk = folder.path().join("machine");
         std::fs::create_dir(&disk)?;
         succeed(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&disk))?;
         Ok(Some(Self {
@@ -93,7 +93,8 @@ impl Machine {
 
     /// Starts containerd with the folders of the server, which must be ready.
     pub fn start_runtime(&mut self) -> Result<()> {
-        let (dir, config) = (self.disk.display(), self.disk.join("containerd.toml"));
+        let dir = self.disk.display();
+        let config = self.disk.join("containerd.toml");
         let text = format!(
             r#"version = 2
 root = "{dir}/root"
@@ -121,7 +122,8 @@ bin_dir = "/usr/lib/cni"
 
     /// Waits until the Node object satisfies a condition, and returns it.
     pub async fn node(&self, holds: impl Fn(&Value) -> bool) -> Result<Value> {
-        let (path, mut node) = (format!("/api/v1/nodes/{}", self.name), Value::Null);
+        let path = format!("/api/v1/nodes/{}", self.name);
+        let mut node = Value::Null;
         let reached = Wait::MINUTE.until("the node has a state", async || {
             node = self.server.must(Method::GET, &path, None).await?;
             Ok(holds(&node))

@@ -25,7 +25,8 @@ impl Outside {
     fn start() -> Result<Self> {
         let (sender, asked) = mpsc::channel();
         let listen = |name: &'static str| -> Result<u16> {
-            let (listener, sender) = (TcpListener::bind("127.0.0.1:0")?, sender.clone());
+            let listener = TcpListener::bind("127.0.0.1:0")?;
+            let sender = sender.clone();
             let port = listener.local_addr()?.port();
             std::thread::spawn(move || {
                 for mut stream in listener.incoming().flatten() {
@@ -63,7 +64,8 @@ fn serve(dir: &Path, variables: &[(&str, &str)]) -> Result<(&'static str, String
     let jwt = json!({"issuer": issuer, "claimMappings": {"username": {"claim": "sub", "prefix": "a:"}}});
     let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [jwt]});
     std::fs::write(dir.join("issuer.json"), file.to_string())?;
-    let (mut server, mut command) = (ServerProcess::new(dir, "data"), outside.command(variables)?);
+    let mut server = ServerProcess::new(dir, "data");
+    let mut command = outside.command(variables)?;
     command
         .args(["server", "--no-agent"])
         .args(LOOPBACK)
@@ -113,7 +115,8 @@ fn commands_use_the_proxy_of_their_kubeconfig_or_prefer_that_of_the_environment(
         ("127.0.0.1", false, "", &["destination"]),
         ("127.0.0.1", true, "*", &["proxy"]),
     ] {
-        let (outside, file) = (Outside::start()?, tempfile::NamedTempFile::new()?);
+        let outside = Outside::start()?;
+        let file = tempfile::NamedTempFile::new()?;
         let proxy = has_own.then(|| format!("http://me:hidden@127.0.0.1:{}", outside.proxy));
         let cluster =
             json!({"server": format!("https://{host}:{}", outside.destination), "proxy-url": proxy});

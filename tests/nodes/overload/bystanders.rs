@@ -40,10 +40,8 @@ struct Steps {
 
 impl<'a> Bystanders<'a> {
     pub async fn prepare(cluster: &'a OverloadedCluster, lease_duration: Duration) -> Result<Self> {
-        let (holder, tenant) = (
-            cluster.tenant("holder", "cluster-admin").await?,
-            cluster.tenant("other", "edit").await?,
-        );
+        let holder = cluster.tenant("holder", "cluster-admin").await?;
+        let tenant = cluster.tenant("other", "edit").await?;
         let lease =
             json!({"metadata": {"name": "a"}, "spec": {"leaseDurationSeconds": lease_duration.as_secs()}});
         create(&mut cluster.connect(&holder).await?, LEASES, &lease).await?;
@@ -121,12 +119,10 @@ impl<'a> Bystanders<'a> {
 
     /// Writes on a new connection, reads, and sees the write in a lasting watch and in a new one.
     async fn work(&self, steps: &mut Steps, round: usize, lasting: &mut ApiWatch) -> Result<()> {
-        let (mut api, one) = (
-            steps
-                .take("handshake", self.cluster.connect(&self.tenant))
-                .await?,
-            format!("{MAPS}/one"),
-        );
+        let mut api = steps
+            .take("handshake", self.cluster.connect(&self.tenant))
+            .await?;
+        let one = format!("{MAPS}/one");
         let data = json!({"round": round.to_string(), "text": "x".repeat(OBJECT_BYTES)});
         let object = json!({"metadata": {"name": "one"}, "data": data});
         steps
@@ -150,10 +146,8 @@ impl<'a> Bystanders<'a> {
 
     /// Signs in to the web page, and deletes, undeletes and deletes an object.
     async fn administer(&self, steps: &mut Steps, round: usize) -> Result<()> {
-        let (mut api, name) = (
-            steps.take("handshake", self.cluster.admin()).await?,
-            format!("precious-{round}"),
-        );
+        let mut api = steps.take("handshake", self.cluster.admin()).await?;
+        let name = format!("precious-{round}");
         // One user may begin only 100 sessions.
         if round % 2 == 1 {
             steps.take("sign-in", self.sign_in(&mut api)).await?;

@@ -113,7 +113,9 @@ impl Load {
     /// Adds connections with HTTP/1.1, on each of which only the head of one response is read.
     pub fn hold_connections(&mut self, count: usize, client: &OverloadClient, input: &Input) {
         for _ in 0..count {
-            let (client, input, tally) = (client.clone(), input.clone(), self.tally.clone());
+            let client = client.clone();
+            let input = input.clone();
+            let tally = self.tally.clone();
             self.add_unread(async move {
                 let ask = || async {
                     let mut sender = client.connect(Some(UNREAD_BUFFER_BYTES)).await?;
@@ -132,7 +134,9 @@ impl Load {
         input: &Input,
     ) {
         for _ in 0..connections {
-            let (client, input, tally) = (client.clone(), input.clone(), self.tally.clone());
+            let client = client.clone();
+            let input = input.clone();
+            let tally = self.tally.clone();
             self.add_unread(async move {
                 let Ok(sender) = client.connect_http2().await else {
                     return tally.count(input.name, NO_CONNECTION);
@@ -167,7 +171,8 @@ impl Load {
 
     /// Checks that the load has arrived. In the short form, a busy machine may leave time for only some of the inputs.
     pub fn check(&self, is_full: bool) -> Result<()> {
-        let (role, tally) = (self.role, self.tally.0.lock().expect("no panic"));
+        let role = self.role;
+        let tally = self.tally.0.lock().expect("no panic");
         for (name, code) in tally.keys() {
             ensure!(
                 self.expected.contains(code),
@@ -230,10 +235,8 @@ impl Input {
 
 impl OverloadClient {
     pub fn of_api(cluster: &OverloadedCluster, tokens: Vec<String>) -> Self {
-        let (access, tokens) = (
-            Some(cluster.access.clone()),
-            Arc::new((tokens, AtomicUsize::new(0))),
-        );
+        let access = Some(cluster.access.clone());
+        let tokens = Arc::new((tokens, AtomicUsize::new(0)));
         Self {
             access,
             tokens,
@@ -330,10 +333,8 @@ impl OverloadClient {
     }
 
     async fn connect_http2(&self) -> Result<http2::SendRequest<Full<Bytes>>> {
-        let (stream, mut builder) = (
-            self.open("h2", None).await?,
-            http2::Builder::new(TokioExecutor::new()),
-        );
+        let stream = self.open("h2", None).await?;
+        let mut builder = http2::Builder::new(TokioExecutor::new());
         let (sender, connection) = builder
             .initial_stream_window_size(UNREAD_BUFFER_BYTES)
             .handshake(stream)

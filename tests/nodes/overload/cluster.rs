@@ -98,8 +98,10 @@ impl ServerSetup {
             std::fs::write(&file, text)?;
             ApiAccess::read(file.path())
         };
-        let (admin, access) = (read(&kubeconfig)?, read(&format!("{kubeconfig}\ntoken: none\n"))?);
-        let (address, has_node) = (admin.address().parse()?, matches!(self, Self::WithNode(_)));
+        let admin = read(&kubeconfig)?;
+        let access = read(&format!("{kubeconfig}\ntoken: none\n"))?;
+        let address = admin.address().parse()?;
+        let has_node = matches!(self, Self::WithNode(_));
         Ok(OverloadedCluster {
             address,
             access,
@@ -148,10 +150,8 @@ impl OverloadedCluster {
         .await?;
         let token = issue_token(&mut admin, name, "robot").await?;
         // A controller aggregates the rules of the roles `edit` and `view`.
-        let (mut own, one) = (
-            self.connect(&token).await?,
-            format!("/api/v1/namespaces/{name}/configmaps/one"),
-        );
+        let mut own = self.connect(&token).await?;
+        let one = format!("/api/v1/namespaces/{name}/configmaps/one");
         tests::wait::until("the role applies", async || {
             Ok(own.fetch(Method::GET, &one, None).await?.0 == 200)
         })

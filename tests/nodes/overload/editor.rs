@@ -33,10 +33,8 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
         write_histories(cluster, &token, is_full)
     )?;
 
-    let (client, mut load) = (
-        OverloadClient::of_api(cluster, tokens),
-        Load::new("editor", &EXPECTED),
-    );
+    let client = OverloadClient::of_api(cluster, tokens);
+    let mut load = Load::new("editor", &EXPECTED);
     let mut writes = writers::inputs(NAMESPACE);
     writes.retain(|input| !input.path().contains("example.net") && !input.path().contains("apiextensions"));
     let get = |name, rest: &str| Input::new(name, &format!("GET {MAPS}{rest}"));
@@ -83,10 +81,8 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
 
 async fn accounts(cluster: &OverloadedCluster, token: &str) -> Result<Vec<String>> {
     let item = |number| json!({"create": {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": format!("robot-{number}")}}});
-    let (path, all) = (
-        format!("/kontiki/v1/transactions?namespace={NAMESPACE}"),
-        json!({"items": Value::from_iter((0..ACCOUNTS).map(item))}),
-    );
+    let path = format!("/kontiki/v1/transactions?namespace={NAMESPACE}");
+    let all = json!({"items": Value::from_iter((0..ACCOUNTS).map(item))});
     let (status, _) = cluster
         .connect(token)
         .await?
@@ -94,7 +90,8 @@ async fn accounts(cluster: &OverloadedCluster, token: &str) -> Result<Vec<String
         .await?;
     ensure!(status.is_success(), "the accounts get {status}");
     let some = async |first: usize| {
-        let (mut api, mut tokens) = (cluster.connect(token).await?, Vec::new());
+        let mut api = cluster.connect(token).await?;
+        let mut tokens = Vec::new();
         for number in (first..ACCOUNTS).step_by(CONNECTIONS) {
             tokens.push(issue_token(&mut api, NAMESPACE, &format!("robot-{number}")).await?);
         }

@@ -62,13 +62,12 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
         Input::new("many patterns", &long).with_header("host", "slow.example"),
         Input::new("many copies", &long).with_header("host", "copies.example"),
     ];
-    let (client, mut load) = (OverloadClient::plain(address), Load::new("ingress", &EXPECTED));
+    let client = OverloadClient::plain(address);
+    let mut load = Load::new("ingress", &EXPECTED);
     load.repeat(9, &client, costly.clone());
     load.repeat(6, &client.impatient(), costly);
-    let (large, scale) = (
-        Input::new("unread response", "GET /large").with_header("host", "shop.example"),
-        if is_full { 8 } else { 1 },
-    );
+    let large = Input::new("unread response", "GET /large").with_header("host", "shop.example");
+    let scale = if is_full { 8 } else { 1 };
     load.hold_connections(200 * scale, &client, &large);
     load.hold_streams([scale, STREAMS], &client, &large);
     Ok(load)
@@ -133,7 +132,8 @@ pub async fn publish(cluster: &OverloadedCluster, namespace: &str) -> Result<Soc
 
 /// Sends a request for `HOST.example` on a new connection.
 pub async fn status(proxy: SocketAddr, host: &str, path: &str) -> Result<u16> {
-    let (mut stream, mut response) = (TcpStream::connect(proxy).await?, String::new());
+    let mut stream = TcpStream::connect(proxy).await?;
+    let mut response = String::new();
     let head = format!("GET {path} HTTP/1.1\r\nHost: {host}.example\r\nConnection: close\r\n\r\n");
     stream.write_all(head.as_bytes()).await?;
     stream.read_to_string(&mut response).await?;

@@ -83,7 +83,8 @@ async fn if_played(role: &str, preparing: impl Future<Output = Result<Load>>) ->
     if !plays(role) {
         return Ok(None);
     }
-    let (began, load) = (Instant::now(), preparing.await?);
+    let began = Instant::now();
+    let load = preparing.await?;
     eprintln!("{role}: prepared in {:.1?}", began.elapsed());
     Ok(Some(load))
 }

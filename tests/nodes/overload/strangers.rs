@@ -19,10 +19,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 const BEGINNING: [u8; 5] = [22, 3, 1, 2, 0];
 
 pub fn prepare(cluster: &OverloadedCluster) -> Load {
-    let (client, mut load) = (
-        OverloadClient::plain(cluster.address).with_source(SOURCE),
-        Load::new("strangers", &[]),
-    );
+    let client = OverloadClient::plain(cluster.address).with_source(SOURCE);
+    let mut load = Load::new("strangers", &[]);
     for number in 0..CONNECTIONS {
         let client = client.clone();
         load.add(async move {

@@ -20,7 +20,8 @@ const STREAMS: usize = 250;
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 
 pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load> {
-    let (token, mut admin) = (cluster.tenant("library", "view").await?, cluster.admin().await?);
+    let token = cluster.tenant("library", "view").await?;
+    let mut admin = cluster.admin().await?;
     let (_, one) = admin.send(Method::GET, &format!("{MAPS}/one"), None).await?;
     let before = one["metadata"]["resourceVersion"].as_str().unwrap_or_default();
     for number in 0..OBJECTS {
@@ -41,10 +42,8 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
         get("blame", "/large-0?history=blame"),
         Input::new("timeline", "GET /kontiki/v1/changes?limit=5000"),
     ];
-    let (client, mut load) = (
-        OverloadClient::of_api(cluster, vec![token]).with_source(SOURCE),
-        Load::new("viewer", &[NO_CONNECTION, 200, 429, 504]),
-    );
+    let client = OverloadClient::of_api(cluster, vec![token]).with_source(SOURCE);
+    let mut load = Load::new("viewer", &[NO_CONNECTION, 200, 429, 504]);
     if is_full {
         load.rehearse(&client, &reads).await?;
         load.unread_after = READING;
@@ -53,10 +52,8 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
     load.repeat(READERS / 4, &client.impatient(), reads);
 
     let scale = if is_full { 6 } else { 1 };
-    let (watch, replay) = (
-        get("unread watch", "?watch=true"),
-        format!("?watch=true&resourceVersion={before}"),
-    );
+    let watch = get("unread watch", "?watch=true");
+    let replay = format!("?watch=true&resourceVersion={before}");
     load.hold_connections(150 * scale, &client, &watch);
     load.hold_streams([scale, STREAMS], &client, &watch);
     load.hold_streams([scale, STREAMS], &client, &get("unread changes", &replay));

@@ -17,10 +17,8 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 /// Beside other roles, the largest requests may always be the ones that have to make room. With `rehearses`, each input is therefore
 /// first sent alone. `./x test overload` also plays the writers without the others, and then each must be handled under load.
 pub async fn prepare(cluster: &OverloadedCluster, rehearses: bool) -> Result<Load> {
-    let (mut admin, mut load) = (
-        cluster.admin().await?,
-        Load::new("writers", &[200, 201, 400, 413, 422, 429, 504]),
-    );
+    let mut admin = cluster.admin().await?;
+    let mut load = Load::new("writers", &[200, 201, 400, 413, 422, 429, 504]);
     let anything = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     create(&mut admin, DEFINITIONS, &definition("things", &anything)).await?;
     let large = json!({"apiVersion": "example.net/v1", "kind": "Thing", "metadata": {"name": "large"}, "x": vec![json!({"": 0}); 30_000]});
@@ -82,10 +80,8 @@ pub fn inputs(namespace: &str) -> Vec<Input> {
             "{},".repeat(count)
         )
     };
-    let (pods, map) = (
-        "POST /api/v1/namespaces/OWN/pods?dryRun=All",
-        "PATCH /api/v1/namespaces/OWN/configmaps/one",
-    );
+    let pods = "POST /api/v1/namespaces/OWN/pods?dryRun=All";
+    let map = "PATCH /api/v1/namespaces/OWN/configmaps/one";
     let things = "POST /apis/example.net/v1/namespaces/OWN/things?dryRun=All";
     let large = "PATCH /apis/example.net/v1/namespaces/OWN/things/large?dryRun=All";
     let inputs = [

@@ -60,10 +60,8 @@ fn play_with(
         skipped::report!("{reason}");
         return Ok(());
     }
-    let (here, work) = (
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("nodes/scenarios"),
-        tempfile::tempdir()?,
-    );
+    let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("nodes/scenarios");
+    let work = tempfile::tempdir()?;
     let environment = vec![(variable, value.to_owned()), ("PATH", path.clone())];
     let (purpose, functions) = match name.strip_prefix("addons/") {
         Some(purpose) => (purpose, r#". "$HERE/prelude.sh"; . "$HERE/addons/common.sh""#),

@@ -23,14 +23,10 @@ fn rows(page: &str) -> BTreeSet<&str> {
 
 #[test]
 fn every_row_has_a_provocation_or_a_reason() -> Result<()> {
-    let (page, catalog) = (
-        read("../docs/operate/troubleshooting.md")?,
-        read("../docs/reference/findings.md")?,
-    );
-    let (table, script) = (
-        read("nodes/scenarios/troubles.tsv")?,
-        read("nodes/scenarios/troubles.sh")?,
-    );
+    let page = read("../docs/operate/troubleshooting.md")?;
+    let catalog = read("../docs/reference/findings.md")?;
+    let table = read("nodes/scenarios/troubles.tsv")?;
+    let script = read("nodes/scenarios/troubles.sh")?;
     let faults = read("../chaos/suite/src/nemesis/diagnosis.rs")?.to_lowercase();
     let script = script.replace("\\\n", " ");
     let played: BTreeSet<&str> = script

@@ -62,7 +62,8 @@ async fn shows(site: &Site, path: &str, pointer: &str, wanted: Value) -> Result<
 
 /// Waits until a server reaches the agent of a node.
 async fn reaches(site: &Site, server: &str, node: &str) -> Result<()> {
-    let (admin, path) = (site.admin(server)?, format!("/api/v1/nodes/{node}/proxy/pods"));
+    let admin = site.admin(server)?;
+    let path = format!("/api/v1/nodes/{node}/proxy/pods");
     until(&path, async || {
         Ok(call(&admin, Method::GET, &path, None).await?["kind"] == "PodList")
     })
@@ -85,10 +86,8 @@ fn is_for(site: &Site, file: &str, addresses: &[[u8; 4]]) -> Result<()> {
 
 /// The ingress proxy listens at all addresses, and gets the connections of its Service at 10.0.0.11.
 async fn ingress_answers_only_at_the_other_address(site: &Site) -> Result<()> {
-    let (admin, backend) = (
-        site.admin("a")?,
-        json!({"service": {"name": "web", "port": {"number": 81}}}),
-    );
+    let admin = site.admin("a")?;
+    let backend = json!({"service": {"name": "web", "port": {"number": 81}}});
     let ingress = json!({"metadata": {"name": "web"}, "spec": {"defaultBackend": backend}});
     let path = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
     call(&admin, Method::POST, path, Some(&ingress)).await?;
@@ -147,10 +146,12 @@ async fn servers_are_reached_at_public_addresses() -> Result<()> {
     let addresses = json!([{"type": "InternalIP", "address": "10.0.0.11"},
         {"type": "ExternalIP", "address": "203.0.113.11"}, {"type": "Hostname", "address": "a"}]);
     shows(&site, "/api/v1/nodes/a", "/status/addresses", addresses).await?;
-    let (services, ports) = ("/api/v1/namespaces/default/services", json!([{"port": 81}]));
+    let services = "/api/v1/namespaces/default/services";
+    let ports = json!([{"port": 81}]);
     let service = json!({"metadata": {"name": "web"}, "spec": {"type": "LoadBalancer", "ports": ports}});
     call(&site.admin("a")?, Method::POST, services, Some(&service)).await?;
-    let (web, ingress) = (format!("{services}/web"), "/status/loadBalancer/ingress/0/ip");
+    let web = format!("{services}/web");
+    let ingress = "/status/loadBalancer/ingress/0/ip";
     shows(&site, &web, ingress, json!("203.0.113.11")).await?;
     ingress_answers_only_at_the_other_address(&site).await?;
     let create = "$0 token create --data-dir a 2>&1";
@@ -233,10 +234,8 @@ async fn a_node_with_a_tunnel_needs_no_address_of_its_own_and_keeps_the_one_that
             .args(flags);
         site.spawn("worker", command)
     };
-    let (node, annotation) = (
-        "/api/v1/nodes/worker",
-        "/metadata/annotations/kontiki.local~1tunnel",
-    );
+    let node = "/api/v1/nodes/worker";
+    let annotation = "/metadata/annotations/kontiki.local~1tunnel";
     // In another private network, the node may have the address of a server.
     let join = [
         "--join",

@@ -44,7 +44,8 @@ async fn a_worker_node_names_each_lost_file_and_follows_its_only_server() -> Res
     let mut containerd = Command::new("containerd");
     containerd.args(["--config", "containerd.toml"]);
     let _runtime = site.spawn("containerd", containerd)?;
-    let (server, dir) = (site.start("a", 11, &[])?, site.path("worker/agent"));
+    let server = site.start("a", 11, &[])?;
+    let dir = site.path("worker/agent");
     let has = |name: &str, text: &str| {
         std::fs::read_to_string(dir.join(name)).is_ok_and(|file| file.contains(text))
     };

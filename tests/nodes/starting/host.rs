@@ -12,10 +12,8 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 
 /// Waits until a server has exactly these hosts as members and as endpoints of the `kubernetes` Service.
 async fn has_hosts(site: &Site, name: &str, hosts: &[u8]) -> Result<()> {
-    let (admin, addresses) = (
-        site.admin(name)?,
-        Vec::from_iter(hosts.iter().map(|host| format!("10.0.0.{host}"))),
-    );
+    let admin = site.admin(name)?;
+    let addresses = Vec::from_iter(hosts.iter().map(|host| format!("10.0.0.{host}")));
     let slice = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
     let is_listed = async || {
         let slice = call(&admin, Method::GET, slice, None).await?;
@@ -45,10 +43,8 @@ async fn the_only_server_follows_its_host_to_another_address() -> Result<()> {
     site.start("a", 11, &[])?.stop()?;
     let _server = site.start("a", 21, &[])?;
     has_hosts(&site, "a", &[21]).await?;
-    let (admin, info) = (
-        site.admin("a")?,
-        "/api/v1/namespaces/kube-public/configmaps/cluster-info",
-    );
+    let admin = site.admin("a")?;
+    let info = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
     let is_corrected = async || {
         Ok(call(&admin, Method::GET, info, None)
             .await?
@@ -69,7 +65,8 @@ async fn three_servers_follow_their_hosts_to_other_addresses() -> Result<()> {
     let c = site.start("c", 23, &["--peer-port", "7444"])?;
     // Without the third server, there would be no quorum.
     b.stop()?;
-    let (admin, namespace) = (site.admin("c")?, json!({"metadata": {"generateName": "moved-"}}));
+    let admin = site.admin("c")?;
+    let namespace = json!({"metadata": {"generateName": "moved-"}});
     until("a write succeeds", async || {
         call(&admin, Method::POST, NAMESPACES, Some(&namespace))
             .await

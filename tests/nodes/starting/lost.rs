@@ -47,7 +47,8 @@ fn is_full() -> bool {
 impl<'a> Victim<'a> {
     /// Writes the data, and stops the server.
     async fn of(site: &'a Site, name: &'static str, host: u8, mut server: Process) -> Result<Self> {
-        let (admin, dir) = (site.admin(name)?, site.path(name).join("server"));
+        let admin = site.admin(name)?;
+        let dir = site.path(name).join("server");
         let secret = json!({"metadata": {"name": "kept"}, "stringData": {"answer": "42"}});
         call(&admin, Method::POST, SECRETS, Some(&secret)).await?;
         // With these, the log has several segments and an index, and the history is on disk.
@@ -142,10 +143,8 @@ impl<'a> Victim<'a> {
         )
         .await?;
         ensure!(review["status"]["authenticated"] == true, "{review}");
-        let (renewed, new) = (
-            self.site.admin(self.name)?,
-            json!({"metadata": {"generateName": "new-"}}),
-        );
+        let renewed = self.site.admin(self.name)?;
+        let new = json!({"metadata": {"generateName": "new-"}});
         until("a write succeeds", async || {
             call(&renewed, Method::POST, SECRETS, Some(&new))
                 .await
@@ -224,7 +223,8 @@ async fn the_commands_in_the_fixes_work() -> Result<()> {
     ensure!(site.shell("cat a/server/cluster.json")?.contains(SETTINGS[1]));
 
     let _server = follow("rm pki/ca.key", "ca.key", "touch ")?;
-    let (admin, authority) = (site.admin("a")?, site.shell("cat a/server/pki/ca.crt")?);
+    let admin = site.admin("a")?;
+    let authority = site.shell("cat a/server/pki/ca.crt")?;
     call(&admin, Method::GET, &format!("{SECRETS}/kept"), None).await?;
     let settings = "/api/v1/namespaces/kube-system/configmaps/kontiki-cluster";
     let is_published =

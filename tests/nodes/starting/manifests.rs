@@ -75,10 +75,8 @@ async fn status_has(site: &Site, parts: &[&str]) -> Result<()> {
 async fn forge_record(site: &Site) -> Result<()> {
     let marks =
         json!({"kontiki.local/created-by-manifest": "true", "kontiki.local/manifest-file": "removed.yaml"});
-    let (admin, guard) = (
-        site.admin("a")?,
-        json!({"metadata": {"name": "guard", "annotations": marks}}),
-    );
+    let admin = site.admin("a")?;
+    let guard = json!({"metadata": {"name": "guard", "annotations": marks}});
     call(
         &admin,
         Method::POST,
@@ -176,7 +174,8 @@ async fn the_names_that_charts_expect_replace_no_object() -> Result<()> {
     };
     let first = site.start("a", 11, &["--cluster-dns", "10.96.0.53"])?;
     shows(dns, "/spec/clusterIP", "10.96.0.53").await?;
-    let (admin, class) = (site.admin("a")?, format!("{STORAGE}/local-path"));
+    let admin = site.admin("a")?;
+    let class = format!("{STORAGE}/local-path");
     call(&admin, Method::DELETE, dns, None).await?;
     let own = json!({"metadata": {"name": "kube-dns"}, "spec": {"clusterIP": "None"}});
     call(

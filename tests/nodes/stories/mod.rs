@@ -142,10 +142,8 @@ fn play_without_a_node(versions: &[&'static str]) {
 fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
     const NEXT: &str = "1.37";
     let with = |preview: &str| {
-        let (dev, scratch) = (
-            DevServer::start(&[]).expect("kontiki dev"),
-            tempfile::tempdir().expect("a folder"),
-        );
+        let dev = DevServer::start(&[]).expect("kontiki dev");
+        let scratch = tempfile::tempdir().expect("a folder");
         if !preview.is_empty() {
             let mut create =
                 std::process::Command::new(kubectl(NEXT, scratch.path()).expect("kubectl").join("kubectl"));

@@ -12,7 +12,8 @@ use super::steps::{start, write, written};
 
 pub async fn a_missing_disk_is_not_an_empty_one(hosts: &Hosts, folder: &Path) -> Result<()> {
     let mut server = ServerProcess::on(hosts, 7, folder, "data");
-    let (data, backups) = (server.data.clone(), folder.join("backups"));
+    let data = server.data.clone();
+    let backups = folder.join("backups");
     let unmount = |dir: &Path| fs::rename(dir, dir.with_extension("disk")).and_then(|()| fs::create_dir(dir));
     // Only an empty directory can be replaced.
     let mount = |dir: &Path| fs::rename(dir.with_extension("disk"), dir);

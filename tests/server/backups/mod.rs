@@ -42,12 +42,10 @@ fn backups_are_ordered_by_the_log() -> Result<()> {
 
 fn play(hosts: &Hosts, story: impl AsyncFnOnce(&Hosts, &Path) -> Result<()>) -> Result<()> {
     let name = std::any::type_name_of_val(&story);
-    let (folder, runtime) = (
-        tempfile::tempdir()?,
-        tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?,
-    );
+    let folder = tempfile::tempdir()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     runtime.block_on(story(hosts, folder.path())).context(name)
 }
 
@@ -221,10 +219,8 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
     custom_resources(&server).await?;
     server.ask("backup create backups")?;
     let verified: Value = serde_json::from_str(&server.run("backup verify backups --boot -o json")?)?;
-    let (listed, objects) = (
-        &verified["listed"],
-        verified["objects"].as_u64().context("a number")?,
-    );
+    let listed = &verified["listed"];
+    let objects = verified["objects"].as_u64().context("a number")?;
     ensure!(
         listed["skipped"] == json!(["converted.example.com"]) && listed["objects"] == objects - 1,
         "{verified}"
@@ -271,10 +267,8 @@ async fn custom_resources(server: &ServerProcess) -> Result<()> {
                 Some(&json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": spec})),
             )
             .await?;
-        let (path, object) = (
-            format!("/apis/example.com/v1/{plural}"),
-            json!({"apiVersion": "example.com/v1", "kind": kind, "metadata": {"name": "one"}}),
-        );
+        let path = format!("/apis/example.com/v1/{plural}");
+        let object = json!({"apiVersion": "example.com/v1", "kind": kind, "metadata": {"name": "one"}});
         until("the kind is served", async || {
             server
                 .must(Method::POST, &path, Some(&object))

@@ -135,7 +135,8 @@ async fn requests(client: &Client, namespace: &str) -> Result<()> {
         api.create(&PostParams::default(), &config_map(&format!("page-{number}"), ""))
             .await?;
     }
-    let (mut pages, mut token) = (Vec::new(), None);
+    let mut pages = Vec::new();
+    let mut token = None;
     loop {
         let mut params = ListParams::default().labels("app=test").limit(3);
         params.continue_token = token;

@@ -42,7 +42,8 @@ pub(crate) async fn run(client: Client) -> Result<()> {
 
 /// The new status of a pending pod, `None` if it does not change.
 fn status(pod: &Pod) -> Option<Value> {
-    let (spec, known) = (pod.spec.as_ref()?, pod.status.as_ref()?);
+    let spec = pod.spec.as_ref()?;
+    let known = pod.status.as_ref()?;
     let container = spec.containers.first()?;
     let image = container.image.as_deref().unwrap_or_default();
     if known.phase.as_deref() != Some("Pending") || image.contains(NOWHERE) {

@@ -30,13 +30,15 @@ pub(crate) fn run(name: &str, command: &mut Command, target: &mut Target) -> Res
         .take()
         .zip(child.stdout.take())
         .context("stdin and stdout are pipes")?;
-    let (ended, guard) = (mpsc::channel::<()>(), child.id());
+    let ended = mpsc::channel::<()>();
+    let guard = child.id();
     let watchdog = std::thread::spawn(move || {
         if ended.1.recv_timeout(PROGRAM_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
             let _ = Command::new("kill").args(["-9", &guard.to_string()]).status();
         }
     });
-    let (mut passed, mut output) = (0, String::new());
+    let mut passed = 0;
+    let mut output = String::new();
     for line in BufReader::new(stdout).lines() {
         let line = line?;
         eprintln!("{name}: {line}");

@@ -81,7 +81,8 @@ impl Kontiki {
     }
 
     fn run(&mut self) -> Result<()> {
-        let (command, folder) = (Command::new(kontiki()?), self.folder.path());
+        let command = Command::new(kontiki()?);
+        let folder = self.folder.path();
         self.dev = Some(DevServer::with_data(
             command,
             &folder.join("data"),

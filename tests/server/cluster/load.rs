@@ -66,7 +66,8 @@ impl Load {
             .as_str()
             .context("a list has a revision")?
             .to_owned();
-        let (book, over) = (Arc::<Mutex<Book>>::default(), Arc::<AtomicBool>::default());
+        let book = Arc::<Mutex<Book>>::default();
+        let over = Arc::<AtomicBool>::default();
         let endpoints = [0, 1, 2].map(|host| cluster[host].endpoint.clone());
         let writer = |host| {
             tokio::spawn(write(

@@ -67,7 +67,8 @@ async fn story() -> Result<()> {
 /// A write to any server can be read from any other server immediately.
 async fn everything_is_everywhere(cluster: &Cluster) -> Result<()> {
     for round in 0..30 {
-        let (writer, reader) = (round % 3, (round + 1 + round / 3 % 2) % 3);
+        let writer = round % 3;
+        let reader = (round + 1 + round / 3 % 2) % 3;
         let name = format!("everywhere-{round}");
         create(&mut cluster[writer].api().await?, &name).await?;
         let path = format!("{CONFIGMAPS}/{name}");
@@ -414,7 +415,8 @@ fn removed_server_ends(server: &mut ServerProcess) -> Result<()> {
 
 /// Waits until a server exits, and checks the reason.
 fn was_removed(server: &mut ServerProcess) -> Result<()> {
-    let (status, log) = (server.process()?.exited()?, server.process()?.log());
+    let status = server.process()?.exited()?;
+    let log = server.process()?.log();
     server.kill();
     anyhow::ensure!(
         status.code() == Some(7) && log.contains("was removed from the cluster"),

@@ -62,7 +62,8 @@ pub fn snapshot(path: &Path, writes: &[Write]) -> Result<()> {
         )
     };
     let versions: Vec<(Vec<u8>, Vec<u8>)> = writes.iter().zip(FIRST_REVISION + 1..).map(version).collect();
-    let (mut file, mut branch) = (vec![0; 2 * PAGE], Vec::new());
+    let mut file = vec![0; 2 * PAGE];
+    let mut branch = Vec::new();
     for elements in versions.chunks(8) {
         // The keys of a branch are not needed to walk through it.
         branch.extend(
@@ -117,7 +118,8 @@ fn leaf(elements: &[(Vec<u8>, Vec<u8>)], flags: usize) -> Vec<u8> {
 
 /// Returns the id of the page.
 fn append(file: &mut Vec<u8>, kind: u16, count: usize, body: &[u8]) -> u64 {
-    let (id, further) = ((file.len() / PAGE) as u64, (15 + body.len()) / PAGE);
+    let id = (file.len() / PAGE) as u64;
+    let further = (15 + body.len()) / PAGE;
     file.extend(id.to_le_bytes());
     file.extend([kind, count as u16].map(u16::to_le_bytes).concat());
     file.extend((further as u32).to_le_bytes());

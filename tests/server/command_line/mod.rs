@@ -46,7 +46,8 @@ fn a_log_that_is_not_on_a_terminal_has_no_colours() {
 #[tokio::test]
 async fn the_most_verbose_log_has_no_token() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
-    let (path, tokens) = (folder.path().join("log"), folder.path().join("tokens.csv"));
+    let path = folder.path().join("log");
+    let tokens = folder.path().join("tokens.csv");
     std::fs::write(&tokens, "accepted0123456789,jane,u1\n")?;
     let flags = ["-vvv", "--token-auth-file", &tokens.to_string_lossy()];
     let dev = DevServer::logging(&flags, Stdio::from(std::fs::File::create(&path)?))?;

@@ -136,9 +136,11 @@ impl Site {
 /// An object as JSON. `key` is the folder, the namespace and the name; `kind` follows the API version.
 fn stored((folder, namespace, name): (&str, &str, &str), kind: &str, mut object: Value) -> Write {
     let (api_version, kind) = kind.rsplit_once(' ').expect("a version and a kind");
-    (object["apiVersion"], object["kind"]) = (api_version.into(), kind.into());
+    object["apiVersion"] = api_version.into();
+    object["kind"] = kind.into();
     let metadata = &mut object["metadata"];
-    (metadata["name"], metadata["uid"]) = (name.into(), format!("uid-{name}").into());
+    metadata["name"] = name.into();
+    metadata["uid"] = format!("uid-{name}").into();
     metadata["creationTimestamp"] = "2020-02-03T04:05:06Z".into();
     if !namespace.is_empty() {
         metadata["namespace"] = namespace.into();
@@ -222,10 +224,8 @@ fn shop() -> Vec<Write> {
 /// An EndpointSlice as 1.30 stores it.
 fn old_slice() -> Write {
     let topology = |name: &[u8], value: &[u8]| field(5, &[field(1, name), field(2, value)].concat());
-    let (zone, host) = (
-        topology(b"topology.kubernetes.io/zone", b"a"),
-        topology(b"kubernetes.io/hostname", b"old"),
-    );
+    let zone = topology(b"topology.kubernetes.io/zone", b"a");
+    let host = topology(b"kubernetes.io/hostname", b"old");
     let hints = field(7, &field(1, &field(1, b"b")));
     let endpoint = [field(1, b"10.42.0.7"), zone, host, field(6, b"old"), hints].concat();
     let metadata = [field(1, b"manual"), field(3, b"shop"), field(5, b"uid-manual")].concat();
@@ -569,14 +569,12 @@ fn a_check_reports_what_does_not_carry_over() -> Result<()> {
 /// `KONTIKI_IMPORT=full` selects 100,000 pods. The limit of CPU time is meant for an optimized program.
 #[test]
 fn many_objects_need_less_than_a_minute_of_cpu_time() -> Result<()> {
-    let (site, count) = (
-        Site::new()?,
-        if std::env::var_os("KONTIKI_IMPORT").is_some() {
-            100_000
-        } else {
-            600
-        },
-    );
+    let site = Site::new()?;
+    let count = if std::env::var_os("KONTIKI_IMPORT").is_some() {
+        100_000
+    } else {
+        600
+    };
     let variables: Vec<Value> = (0..12)
         .map(|at| json!({"name": format!("NAME_{at}"), "value": "v".repeat(40)}))
         .collect();
@@ -676,7 +674,8 @@ fn manifests_move_to_another_cluster() -> Result<()> {
 
 #[test]
 fn a_new_kubeconfig_has_only_its_role() -> Result<()> {
-    let (site, dev) = (Site::new()?, DevServer::start(&[])?);
+    let site = Site::new()?;
+    let dev = DevServer::start(&[])?;
     std::fs::copy(&dev.kubeconfig, site.file("kubeconfig"))?;
     site.run(
         "kontiki kubeconfig create jane@example.com --role view --namespace default --ttl 1h --file jane",

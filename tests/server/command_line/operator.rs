@@ -102,7 +102,8 @@ async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
         "pv.kubernetes.io/provisioned-by": "kontiki.local/directory", "kontiki.local/backup": json!({"last": last}).to_string(),
     });
     for (name, annotations) in [("pvc-orders", own), ("by-hand", json!({}))] {
-        let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Mi"}));
+        let modes = json!(["ReadWriteOnce"]);
+        let size = json!({"storage": "1Mi"});
         let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["burnt"]}]});
         let volume = json!({
             "accessModes": modes, "capacity": size, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
@@ -216,7 +217,8 @@ async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()>
 /// Returns the token of a user who may do everything with the paths of Kontiki, and nothing with resources.
 async fn user_with_all_paths(servers: &Servers) -> Result<String> {
     let mut api = ApiAccess::read(&servers.path("s1.kubeconfig"))?.connect().await?;
-    let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "paths"}));
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
+    let metadata = json!({"name": "paths"});
     let account = json!({"kind": "ServiceAccount", "namespace": "default", "name": "paths"});
     let mut answer = Value::Null;
     for (path, object) in [
@@ -292,7 +294,8 @@ impl Servers {
         for number in numbers {
             let name = format!("s{number}");
             if !self.path(&format!("{name}.ports")).exists() {
-                let (api, peer) = (tests::local::free_port()?, tests::local::free_port()?);
+                let api = tests::local::free_port()?;
+                let peer = tests::local::free_port()?;
                 self.write(
                     &format!("{name}.ports"),
                     &format!("--port {api} --peer-port {peer}"),

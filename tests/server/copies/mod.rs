@@ -10,7 +10,8 @@ use tests::cluster::{kontiki, kubectl};
 /// A cluster that was restored for a trial used to write into the backups of its original, and the command did not say so.
 #[test]
 fn a_copy_has_its_own_credentials_and_touches_nothing_of_its_original() -> Result<()> {
-    let (folder, log) = (tempfile::tempdir()?, tempfile::NamedTempFile::new()?);
+    let folder = tempfile::tempdir()?;
+    let log = tempfile::NamedTempFile::new()?;
     let path = format!(
         "{}:{}",
         kubectl("1.36", folder.path())?.display(),

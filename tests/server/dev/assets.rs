@@ -50,7 +50,8 @@ impl Assets {
     }
 
     fn command(&self, etcd: &str, flags: &str) -> Command {
-        let (pki, mut command) = (self.folder.path().join("data/pki"), Command::new(&self.program));
+        let pki = self.folder.path().join("data/pki");
+        let mut command = Command::new(&self.program);
         command.args([
             "--authorization-mode=RBAC",
             "--bind-address=127.0.0.1",
@@ -71,7 +72,8 @@ impl Assets {
 
     /// Starts a server, and connects as its administrator and as a user without permissions.
     async fn start(&self, flags: &str) -> Result<(Server, ApiConnection, ApiConnection)> {
-        let (data, etcd) = (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0")?);
+        let data = tempfile::tempdir()?;
+        let etcd = TcpListener::bind("127.0.0.1:0")?;
         let process = Process::from(self.command(&etcd.local_addr()?.to_string(), flags).spawn()?);
         let answer = format!("HTTP/1.1 200 OK\r\n\r\n{}", data.path().display());
 
@@ -130,7 +132,8 @@ fn assert_refused(answer: &Value, expected: &str) {
 
 fn pod(name: &str, container: Value, mut spec: Value) -> Value {
     spec["containers"] = json!([container]);
-    (spec["containers"][0]["name"], spec["containers"][0]["image"]) = (json!("a"), json!("a:1"));
+    spec["containers"][0]["name"] = json!("a");
+    spec["containers"][0]["image"] = json!("a:1");
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
@@ -270,7 +273,8 @@ async fn a_manager_of_a_removed_version_stops_an_apply() -> Result<()> {
     })
     .await?;
     for (version, code) in [("v1", 500), ("v2", 200)] {
-        let (letters, letter) = (letters("v3"), letter("v3", version));
+        let letters = letters("v3");
+        let letter = letter("v3", version);
         let apply = http::Request::patch(format!("{letters}/{version}?fieldManager=b"))
             .header("content-type", "application/apply-patch+yaml");
         let answer = api.exchange(apply.body(letter.to_string().into())?).await?;
@@ -333,10 +337,8 @@ async fn admission_plugins_are_switched_on_and_off() -> Result<()> {
         json!({"metadata": {"name": "a"}, "rules": rules}),
     )
     .await?;
-    let (subject, role) = (
-        json!({"kind": "User", "name": "una"}),
-        json!({"kind": "ClusterRole", "name": "a"}),
-    );
+    let subject = json!({"kind": "User", "name": "una"});
+    let role = json!({"kind": "ClusterRole", "name": "a"});
     let binding = json!({"metadata": {"name": "a"}, "subjects": [subject], "roleRef": role});
     create(&mut api, &format!("{RBAC}/clusterrolebindings"), binding).await?;
     let owned = |kind: &str| {
@@ -433,7 +435,8 @@ async fn tokens_ranges_gates_and_deletions_follow_the_flags() -> Result<()> {
 
 #[tokio::test]
 async fn a_refused_flag_is_reported_where_the_user_sees_it() -> Result<()> {
-    let (assets, flag) = (Assets::new()?, "--feature-gates=WatchList=false");
+    let assets = Assets::new()?;
+    let flag = "--feature-gates=WatchList=false";
     let ended = assets
         .command("127.0.0.1:0", flag)
         .stderr(Stdio::piped())

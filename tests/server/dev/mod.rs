@@ -249,17 +249,16 @@ fn a_cluster_that_is_stopped_at_once_leaves_no_files() {
 #[tokio::test]
 async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (data, log) = (folder.path().join("data"), folder.path().join("log"));
+    let data = folder.path().join("data");
+    let log = folder.path().join("log");
     let data = ["--data-dir", data.to_str().context("a path in UTF-8")?];
     let dev = DevServer::logging(
         &[&data[..], &["--no-controllers"]].concat(),
         std::fs::File::create(&log)?.into(),
     )?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
-    let (jobs, pods) = (
-        "/apis/batch/v1/namespaces/default/jobs",
-        "/api/v1/namespaces/default/pods",
-    );
+    let jobs = "/apis/batch/v1/namespaces/default/jobs";
+    let pods = "/api/v1/namespaces/default/pods";
     for name in ["bad", "good"] {
         let template =
             json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]}});

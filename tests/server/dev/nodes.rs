@@ -139,7 +139,8 @@ async fn a_test_decides_what_a_pod_does() -> Result<()> {
         json!({"metadata": {"name": "a"}, "spec": spec}),
     )
     .await?;
-    let (pod, first) = (format!("{CORE}/pods/a"), "/status/containerStatuses/0");
+    let pod = format!("{CORE}/pods/a");
+    let first = "/status/containerStatuses/0";
     let running = dev.shows(&pod, "/status/phase", "Running").await?;
     assert_eq!(
         [condition(&running, "Ready"), condition(&running, "gate")],

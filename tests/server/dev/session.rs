@@ -87,7 +87,8 @@ impl Session {
         pointer: &str,
         expected: impl Into<Value>,
     ) -> Result<Value> {
-        let (expected, mut last) = (expected.into(), Value::Null);
+        let expected = expected.into();
+        let mut last = Value::Null;
         let holds = async || {
             last = self.get(path).await?;
             Ok(last.pointer(pointer).unwrap_or(&Value::Null) == &expected)

@@ -37,7 +37,8 @@ impl Session {
             .map(|version| format!("/apis/{version}"))
             .chain(["/api/v1".to_owned()])
             .collect();
-        let (mut all, mut revision) = (Objects::new(), 0);
+        let mut all = Objects::new();
+        let mut revision = 0;
         for root in roots {
             for resource in items(&self.get(&root).await?["resources"]) {
                 if !items(&resource["verbs"]).contains(&json!("watch")) || resource["name"] == "leases" {
@@ -108,7 +109,8 @@ fn assert_same(found: &Objects, expected: &Objects, what: &str) {
 
 /// Creates, replaces or deletes one of a few objects. Many of these requests are refused.
 async fn write_at_random(dev: &mut Session, random: &mut Random) -> Result<()> {
-    let (name, value) = (format!("o{}", random.below(4)), random.below(1000));
+    let name = format!("o{}", random.below(4));
+    let value = random.below(1000);
     let (path, mut object) = match random.below(7) {
         0 => (MAPS.to_owned(), json!({"data": {"value": value.to_string()}})),
         1 => (
@@ -147,15 +149,14 @@ async fn write_at_random(dev: &mut Session, random: &mut Random) -> Result<()> {
 /// Without controllers, nothing but the test writes, so the lists must be equal.
 #[tokio::test]
 async fn all_lists_are_as_they_were_after_random_writes() -> Result<()> {
-    let (seed, mut dev) = (seed(), Session::start(&["--no-controllers"]).await?);
-    let (mut random, rounds) = (
-        Random(seed),
-        if std::env::var_os("KONTIKI_FULL").is_some() {
-            200
-        } else {
-            4
-        },
-    );
+    let seed = seed();
+    let mut dev = Session::start(&["--no-controllers"]).await?;
+    let mut random = Random(seed);
+    let rounds = if std::env::var_os("KONTIKI_FULL").is_some() {
+        200
+    } else {
+        4
+    };
     dev.get("/kontiki/v1/dev/states").await?;
     let (start, mut newest) = dev.everything().await?;
     let mut saved = BTreeMap::from([("start".to_owned(), start)]);
@@ -225,10 +226,8 @@ async fn the_next_request_sees_definitions_permissions_webhooks_and_settings() -
     dev.state("save", "full").await?;
 
     let folder = tempfile::tempdir()?;
-    let (path, admin) = (
-        folder.path().join("robot"),
-        std::fs::read_to_string(&dev.dev.kubeconfig)?,
-    );
+    let path = folder.path().join("robot");
+    let admin = std::fs::read_to_string(&dev.dev.kubeconfig)?;
     std::fs::write(
         &path,
         format!("{admin}\n    token: {}\n", text(&token["status"]["token"])),
@@ -310,10 +309,8 @@ async fn watches_and_pages_from_before_a_reset_are_gone() -> Result<()> {
 #[tokio::test]
 async fn no_work_of_an_abandoned_state_continues() -> Result<()> {
     let mut dev = Session::start(&["--nodes", "2"]).await?;
-    let (sets, pods) = (
-        "/apis/apps/v1/namespaces/default/replicasets",
-        format!("{CORE}/pods"),
-    );
+    let sets = "/apis/apps/v1/namespaces/default/replicasets";
+    let pods = format!("{CORE}/pods");
     let set = |replicas: u32| {
         let pod =
             json!({"containers": [{"name": "a", "image": "a", "resources": {"requests": {"cpu": "4"}}}]});

@@ -8,7 +8,8 @@ use anyhow::{Result, ensure};
 use tests::cluster::{kontiki, kubectl};
 
 fn play(program: &str, script: &str) -> Result<()> {
-    let (tests, work) = (Path::new(env!("CARGO_MANIFEST_DIR")), tempfile::tempdir()?);
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let work = tempfile::tempdir()?;
     let path = format!(
         "{}:{}",
         kubectl("1.36", work.path())?.display(),

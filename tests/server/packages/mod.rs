@@ -124,10 +124,8 @@ impl Packages {
 
 /// Builds the release once. Small programs stand for the container runtime.
 fn build(folder: &Path) -> Result<()> {
-    let (repository, runtime) = (
-        Path::new(env!("CARGO_MANIFEST_DIR")).join(".."),
-        folder.join("runtime"),
-    );
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let runtime = folder.join("runtime");
     let package = || -> Result<_> {
         let mut command = Command::new("sh");
         command

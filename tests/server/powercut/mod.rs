@@ -87,7 +87,8 @@ async fn leases_and_deletions_pass_from_the_reserve_of_a_full_disk() {
 
 /// Cuts the power repeatedly. Returns the number of acknowledged writes, none of which was lost.
 async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
-    let (mut disk, aside) = (private_disk(DISK_MEBIBYTES)?, tempfile::tempdir()?);
+    let mut disk = private_disk(DISK_MEBIBYTES)?;
+    let aside = tempfile::tempdir()?;
     let mut random = Random(seed);
     let mut ledger = WriteLedger::new(random.draw());
     for cut in 0..cuts {
@@ -120,7 +121,8 @@ async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
 /// Fills the disk of a running server: writes are refused with a Status, reads continue, and writes succeed again once
 /// there is space.
 async fn full_disk() -> Result<()> {
-    let (mut disk, aside) = (private_disk(256)?, tempfile::tempdir()?);
+    let mut disk = private_disk(256)?;
+    let aside = tempfile::tempdir()?;
     let dev = start(&disk, aside.path(), None)?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let (status, answer) = create(&mut api, "before", 10).await?;
@@ -171,10 +173,12 @@ async fn full_disk() -> Result<()> {
 
 /// Without leases, the nodes would become NotReady and the components would lose their leaders.
 async fn reserve() -> Result<()> {
-    let (mut disk, aside) = (private_disk(256)?, tempfile::tempdir()?);
+    let mut disk = private_disk(256)?;
+    let aside = tempfile::tempdir()?;
     let dev = start(&disk, aside.path(), None)?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
-    let (reserve, mut count) = (disk.root().join("data/reserve"), 0);
+    let reserve = disk.root().join("data/reserve");
+    let mut count = 0;
     tests::wait::until("the reserve is allocated", async || {
         Ok(reserve.metadata()?.len() >= 64 << 20)
     })
@@ -264,7 +268,8 @@ async fn recovers(mut create: impl AsyncFnMut() -> Result<(StatusCode, serde_jso
 }
 
 fn build_liar(folder: &Path) -> Result<PathBuf> {
-    let (source, program) = (folder.join("liar.c"), folder.join("liar"));
+    let source = folder.join("liar.c");
+    let program = folder.join("liar");
     std::fs::write(&source, include_str!("liar.c"))?;
     let built = Command::new("cc")
         .arg("-o")

@@ -49,7 +49,8 @@ impl Sick {
 
     fn is(&self, what: &str) -> Result<()> {
         // Replaced atomically, because the server reads it at every sync.
-        let (new, file) = (self.path("disk.new"), self.path("disk"));
+        let new = self.path("disk.new");
+        let file = self.path("disk");
         std::fs::write(&new, what)?;
         Ok(std::fs::rename(new, file)?)
     }
@@ -152,7 +153,8 @@ async fn slow() -> Result<()> {
     let sick = Sick::new()?;
     let dev = sick.start()?;
     let access = ApiAccess::read(&dev.kubeconfig)?;
-    let (mut writer, mut reader) = (access.connect().await?, access.connect().await?);
+    let mut writer = access.connect().await?;
+    let mut reader = access.connect().await?;
     create(&mut writer, "before").await?;
     sick.is("slow 1000000")?;
     let writing = tokio::spawn(async move { create(&mut writer, "slowly").await });

@@ -64,7 +64,9 @@ fn parse(line: &str) -> Result<ListedTest> {
             .next()
             .with_context(|| format!("three columns in {line:?}"))
     };
-    let (needs, verdict, name) = (column()?, column()?, column()?);
+    let needs = column()?;
+    let verdict = column()?;
+    let name = column()?;
     let verdict = if verdict == PASSES {
         ExpectedResult::Passes
     } else {

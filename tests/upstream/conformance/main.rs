@@ -206,7 +206,8 @@ fn run(
         if options.preview {
             node.set("preview=1.37")?;
         }
-        (suite.network, suite.nodes) = (Some(node.network()), node.hosts().len());
+        suite.network = Some(node.network());
+        suite.nodes = node.hosts().len();
         let outcomes = repeated(
             options,
             &suite,
@@ -276,14 +277,13 @@ fn repeated(
 
 /// Runs the suite and prints the elapsed time, and the CPU time of the machine and of the processes in `pids`.
 fn measured<T>(who: &str, pids: &[u32], run: impl FnOnce() -> Result<T>) -> Result<T> {
-    let (meter, before) = (CpuMeter::start(pids)?, meter::machine_cpu()?);
+    let meter = CpuMeter::start(pids)?;
+    let before = meter::machine_cpu()?;
     let result = run()?;
     let reading = meter.read()?;
     let wall = reading.wall.as_secs_f64();
-    let (all, own) = (
-        meter::machine_cpu()?.saturating_sub(before).as_secs(),
-        reading.cpu_ms / 1000.0,
-    );
+    let all = meter::machine_cpu()?.saturating_sub(before).as_secs();
+    let own = reading.cpu_ms / 1000.0;
     println!("{wall:.0} s, {all} s of CPU on the machine, {own:.1} s of them in the processes of {who}");
     Ok(result)
 }

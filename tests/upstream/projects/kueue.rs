@@ -57,10 +57,8 @@ pub(crate) fn admits_jobs(stage: &mut OperatorCluster) -> Result<()> {
 fn start(stage: &mut OperatorCluster) -> Result<()> {
     stage.install("kueue")?;
     stage.lead_to_process(NAMESPACE, "kueue-webhook-service")?;
-    let (volume, file) = (
-        stage.folder.path().join("serving"),
-        stage.folder.path().join("kueue.json"),
-    );
+    let volume = stage.folder.path().join("serving");
+    let file = stage.folder.path().join("kueue.json");
     std::fs::create_dir(&volume)?;
     let settings = serde_json::json!({
         "apiVersion": "config.kueue.x-k8s.io/v1beta2", "kind": "Configuration",

@@ -28,7 +28,8 @@ struct Results {
 
 /// Runs the compiled suites below a folder, which has a folder for each project.
 pub(crate) fn envtest(folder: &Path) -> Result<()> {
-    let (assets, programs) = (servers()?, suites::find(folder)?);
+    let assets = servers()?;
+    let programs = suites::find(folder)?;
     ensure!(!programs.is_empty(), "{} contains no suite", folder.display());
     let mut problems = Vec::new();
     for program in programs {
@@ -142,7 +143,8 @@ fn compare(suite: &str, results: &Results, table: &str) -> Vec<String> {
 
 /// Reads the output of `go test -v`. A test that runs Ginkgo's specs is replaced by them.
 fn of_go(output: &str) -> Results {
-    let (mut results, mut is_of_ginkgo) = (Results::default(), false);
+    let mut results = Results::default();
+    let mut is_of_ginkgo = false;
     for line in output.lines().map(str::trim) {
         if let Some(spec) = line.strip_prefix("[FAIL] ") {
             results.failed.insert(spec.to_owned());

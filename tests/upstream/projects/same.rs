@@ -61,7 +61,9 @@ pub(crate) fn results(stage: &OperatorCluster, manifests: &Path, binaries: &Path
             answer(&[&peer]).context("upstream")?,
         ])
     };
-    let (chosen, mut differences, mut count) = (Regex::new(CHOSEN)?, Vec::new(), 0);
+    let chosen = Regex::new(CHOSEN)?;
+    let mut differences = Vec::new();
+    let mut count = 0;
     let files = entries(&manifests.to_owned())?;
     let texts = files
         .iter()
@@ -97,7 +99,8 @@ pub(crate) fn results(stage: &OperatorCluster, manifests: &Path, binaries: &Path
 
 /// The documents in the order in which they are applied: [`FIRST`], the others, and [`GUARDS`].
 fn split(texts: &[String]) -> Result<[String; 3]> {
-    let (border, kind) = (Regex::new(r"(?m)^---.*$")?, Regex::new(r#"(?m)^kind: "?(\w+)"#)?);
+    let border = Regex::new(r"(?m)^---.*$")?;
+    let kind = Regex::new(r#"(?m)^kind: "?(\w+)"#)?;
     let mut parts = [const { String::new() }; 3];
     for document in texts.iter().flat_map(|text| border.split(text)) {
         let Some(found) = kind.captures(document) else {

@@ -51,11 +51,9 @@ fn play_scripts(scripts: &[&str], sources: [Source; 5]) -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let (tests, work, hosts) = (
-        Path::new(env!("CARGO_MANIFEST_DIR")),
-        tempfile::tempdir()?,
-        Hosts::make(scripts.len())?,
-    );
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let work = tempfile::tempdir()?;
+    let hosts = Hosts::make(scripts.len())?;
     let names = sources.map(|source| match source {
         BuiltIn => "built-in",
         Separate => "separate",

@@ -44,7 +44,8 @@ pub fn bearer(headers: &HeaderMap) -> Result<BearerCredential, MalformedBearer> 
         .unwrap_or_default()
         .trim();
     let mut parts = header.splitn(3, ' ');
-    let (scheme, token) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let scheme = parts.next().unwrap_or_default();
+    let token = parts.next().unwrap_or_default();
     if scheme.eq_ignore_ascii_case("bearer") && !token.is_empty() {
         return Ok(BearerCredential::Token(token.to_owned()));
     }

@@ -203,7 +203,8 @@ impl AuthenticationConfiguration {
             )];
         }
         let mut errors = Vec::new();
-        let (mut urls, mut discovery_urls) = (BTreeSet::new(), BTreeSet::new());
+        let mut urls = BTreeSet::new();
+        let mut discovery_urls = BTreeSet::new();
         for (at, jwt) in self.jwt.iter().enumerate() {
             let path = format!("jwt[{at}]");
             jwt.check(&path, own_issuers, &mut errors);
@@ -273,7 +274,8 @@ impl JwtConfiguration {
 
     /// Compiles the expressions. Those with errors are left out, so that their evaluation fails.
     pub(crate) fn compile(&self, path: &str, errors: &mut Vec<String>) -> CompiledExpressions {
-        let (mappings, mut programs) = (&self.claim_mappings, CompiledExpressions::default());
+        let mappings = &self.claim_mappings;
+        let mut programs = CompiledExpressions::default();
         let mut add = |place, field: &str, source: &str| {
             if !source.is_empty()
                 && let Err(why) = programs.add(place, source)
@@ -343,7 +345,8 @@ impl JwtConfiguration {
     }
 
     fn check_claim_rules(&self, path: &str, errors: &mut Vec<String>) {
-        let (mut claims, mut expressions) = (BTreeSet::new(), BTreeSet::new());
+        let mut claims = BTreeSet::new();
+        let mut expressions = BTreeSet::new();
         for (at, rule) in self.claim_validation_rules.iter().enumerate() {
             let path = format!("{path}[{at}]");
             match (rule.claim.is_empty(), rule.expression.is_empty()) {

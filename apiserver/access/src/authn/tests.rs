@@ -351,7 +351,9 @@ fn roles() -> RbacIndex {
 
 #[test]
 fn the_legacy_mode_checks_each_attribute() {
-    let (index, graph, modes) = (roles(), NodeRelations::default(), Impersonation::default());
+    let index = roles();
+    let graph = NodeRelations::default();
+    let modes = Impersonation::default();
     let requester = UserInfo::service_account("ns", "default", "1");
     let review = RequestAttributes::resource("create", "authentication.k8s.io", "selfsubjectreviews");
     let check = |pairs: &[(&str, &str)], want: Result<&[&str], &str>| {
@@ -411,7 +413,9 @@ fn the_legacy_mode_checks_each_attribute() {
 
 #[test]
 fn administrators_may_impersonate_every_user() {
-    let (index, graph, modes) = (roles(), NodeRelations::default(), Impersonation::default());
+    let index = roles();
+    let graph = NodeRelations::default();
+    let modes = Impersonation::default();
     let admin = UserInfo::authenticated("kubernetes-admin", &["system:masters"]);
     let check = |pairs: &[(&str, &str)], want: &[&str]| {
         let user = wanted(&headers(pairs)).expect("well-formed").expect("a user");
@@ -465,7 +469,8 @@ fn a_constrained_permission_holds_for_one_kind_of_request() {
         "roleRef": {"kind": "ClusterRole", "name": "narrow"},
         "subjects": [{"kind": "User", "name": "alice"}],
     }));
-    let (graph, modes) = (NodeRelations::default(), Impersonation::default());
+    let graph = NodeRelations::default();
+    let modes = Impersonation::default();
     let alice = UserInfo::authenticated("alice", &[]);
     let ask = |verb: &str| {
         let request = RequestAttributes::resource(verb, "", "pods");

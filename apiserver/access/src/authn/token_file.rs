@@ -96,7 +96,9 @@ fn is_header(token: &str, name: &str) -> bool {
 /// Splits a line at its commas and removes spaces around each column. A column in quotes may contain commas and spaces,
 /// and two quotes in it stand for one. Returns `None` if a quote is not closed.
 fn columns(line: &str) -> Option<Vec<String>> {
-    let (mut columns, mut column, mut quoted) = (Vec::new(), String::new(), false);
+    let mut columns = Vec::new();
+    let mut column = String::new();
+    let mut quoted = false;
     // The part of the column that came from quotes and is not trimmed.
     let mut kept = 0;
     let mut chars = line.chars().peekable();
@@ -106,7 +108,10 @@ fn columns(line: &str) -> Option<Vec<String>> {
                 chars.next();
                 column.push('"');
             }
-            '"' if quoted => (quoted, kept) = (false, column.len()),
+            '"' if quoted => {
+                quoted = false;
+                kept = column.len();
+            }
             '"' if column.trim().is_empty() => {
                 column.clear();
                 quoted = true;

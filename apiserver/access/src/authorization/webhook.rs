@@ -124,7 +124,8 @@ impl AuthorizationWebhookConfig {
     }
 
     fn compile(&mut self, path: &str, errors: &mut Vec<String>) {
-        let (count, mut seen) = (self.conditions.len(), BTreeSet::new());
+        let count = self.conditions.len();
+        let mut seen = BTreeSet::new();
         if count > CONDITIONS_MAX {
             return errors.push(format!(
                 "{path}: Too many: {count}: must have at most {CONDITIONS_MAX} items"
@@ -390,10 +391,8 @@ mod tests {
 
     #[test]
     fn match_conditions_select_the_requests() {
-        let (user, pods) = (
-            UserInfo::new("una", &["team"]),
-            RequestAttributes::resource("get", "", "pods").in_namespace("a"),
-        );
+        let user = UserInfo::new("una", &["team"]);
+        let pods = RequestAttributes::resource("get", "", "pods").in_namespace("a");
         let review = |more: Tree| read(more).unwrap().review(&user, &pods);
         assert!(
             review(conditions(&[

@@ -121,7 +121,8 @@ fn missing_rules_are_restored_and_added_ones_remain() {
     let shipped = find(&objects, "ClusterRole", "system:node-bootstrapper");
     let check = |kind: &str, name: &str, change: &dyn Fn(&mut Tree), want: &dyn Fn(&mut Tree)| {
         let shipped = find(&objects, kind, name);
-        let (mut stored, mut wanted) = (shipped.clone(), shipped.clone());
+        let mut stored = shipped.clone();
+        let mut wanted = shipped.clone();
         change(&mut stored);
         want(&mut wanted);
         let got = match reconcile(&stored, shipped) {

@@ -252,7 +252,8 @@ impl NodeRequest<'_> {
 
     /// Compares only the name, so that an agent may read its Node before it exists.
     fn node_object(&self) -> AuthorizationDecision {
-        let (node, name) = (self.node, self.request.name.as_str());
+        let node = self.node;
+        let name = self.request.name.as_str();
         match (self.request.subresource.as_str(), self.request.verb.as_str()) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => allow(),
             ("", "get" | "list" | "watch") if name == node => allow(),

@@ -180,7 +180,8 @@ impl NodeRestriction<'_> {
     /// Checks a new pod. A node may create only mirror pods of its own static pods, and they may not refer to other
     /// objects.
     fn mirror_pod(&self) -> RestrictionResult {
-        let (pod, node) = (self.write.object, quote(self.node));
+        let pod = self.write.object;
+        let node = quote(self.node);
         self.require(references::is_mirror(pod), || {
             let annotation = quote(references::MIRROR_ANNOTATION);
             format!("pod does not have {annotation} annotation, node {node} can only create mirror pods")
@@ -213,7 +214,8 @@ impl NodeRestriction<'_> {
             name: self.node.to_owned(),
         })?;
         let uid = |tree: &Tree| tree["uid"].as_str().unwrap_or_default().to_owned();
-        let (claimed, real) = (uid(owner), uid(&stored["metadata"]));
+        let claimed = uid(owner);
+        let real = uid(&stored["metadata"]);
         self.require(claimed == real, || {
             format!("node {} UID mismatch: expected {claimed} got {real}", self.node)
         })?;
@@ -228,7 +230,8 @@ impl NodeRestriction<'_> {
 
     fn pod_status(&self) -> RestrictionResult {
         let node = Quoted(self.node);
-        let (new, old) = (self.write.object, self.write.old);
+        let new = self.write.object;
+        let old = self.write.old;
         match self.write.operation {
             RestrictedOperation::Update => {}
             RestrictedOperation::Create => return self.refuse("unexpected operation \"CREATE\"".to_owned()),
@@ -274,7 +277,9 @@ impl NodeRestriction<'_> {
     }
 
     fn node_object(&self) -> RestrictionResult {
-        let (node, new, old) = (Quoted(self.node), self.write.object, self.write.old);
+        let node = Quoted(self.node);
+        let new = self.write.object;
+        let old = self.write.old;
         self.require(self.write.name == self.node, || {
             format!(
                 "node {node} is not allowed to modify node {}",
@@ -571,7 +576,8 @@ fn forbidden_labels(new: &Tree, old: &Tree) -> Vec<String> {
             .map(|fields| fields.clone().into_iter().collect())
             .unwrap_or_default()
     };
-    let (new, old) = (map(new), map(old));
+    let new = map(new);
+    let old = map(old);
     let keys: BTreeSet<&String> = new.keys().chain(old.keys()).collect();
     let changed = keys.into_iter().filter(|key| new.get(*key) != old.get(*key));
     changed.filter(|key| is_forbidden_label(key)).cloned().collect()

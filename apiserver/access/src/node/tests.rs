@@ -589,11 +589,9 @@ fn a_node_changes_only_the_fields_that_it_reports() {
             .err()
             .unwrap_or_default()
     };
-    let (create, update, none) = (
-        RestrictedOperation::Create,
-        RestrictedOperation::Update,
-        &Value::Null,
-    );
+    let create = RestrictedOperation::Create;
+    let update = RestrictedOperation::Update;
+    let none = &Value::Null;
     let sourced = &json!({"spec": {"configSource": {"configMap": {"name": "c"}}}});
     assert!(refusal(create, "nodes", sourced, none).ends_with("with a non-nil configSource"));
     assert!(refusal(update, "nodes", sourced, &json!({})).ends_with("to a new non-nil configSource"));
@@ -618,10 +616,8 @@ fn a_node_changes_only_the_fields_that_it_reports() {
         );
     }
     for (node, is_allowed) in [(json!("n1"), true), (json!("n2"), false), (Value::Null, false)] {
-        let (slices, slice) = (
-            "resourceslices.resource.k8s.io",
-            &json!({"spec": {"nodeName": node}}),
-        );
+        let slices = "resourceslices.resource.k8s.io";
+        let slice = &json!({"spec": {"nodeName": node}});
         assert_eq!(
             refusal(create, slices, slice, none).is_empty(),
             is_allowed,

@@ -42,7 +42,8 @@ pub struct IssuedCertificate {
 impl IssuedCertificate {
     /// Reads a certificate and its key from PEM. Returns `None` if one of them cannot be parsed.
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Option<IssuedCertificate> {
-        let (certificate, key) = (decode(certificate).ok()?, decode(key).ok()?);
+        let certificate = decode(certificate).ok()?;
+        let key = decode(key).ok()?;
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
         Some(IssuedCertificate {
             certificate,

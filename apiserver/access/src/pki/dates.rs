@@ -119,10 +119,8 @@ mod tests {
             ahead.authority.issued().key_pem()
         );
         let parsed = |der| parse_x509_certificate(der).expect("a certificate").1;
-        let (root, leaf) = (
-            parsed(corrected.authority.certificate()),
-            parsed(&ahead.admin.certificate),
-        );
+        let root = parsed(corrected.authority.certificate());
+        let leaf = parsed(&ahead.admin.certificate);
         assert_eq!(leaf.issuer().as_raw(), root.subject().as_raw());
         leaf.verify_signature(Some(root.public_key()))
             .expect("earlier certificates stay valid");

@@ -114,7 +114,9 @@ impl JoinToken {
     /// Parses a token. Returns `None` if the text has another format.
     pub fn parse(text: &str) -> Option<JoinToken> {
         let mut parts = text.trim().split('.');
-        let (prefix, pin, secret) = (parts.next()?, parts.next()?, parts.next()?);
+        let prefix = parts.next()?;
+        let pin = parts.next()?;
+        let secret = parts.next()?;
         let is_hex =
             |text: &str, bytes| text.len() == 2 * bytes && text.bytes().all(|b| b.is_ascii_hexdigit());
         let fits =
@@ -278,24 +280,21 @@ mod tests {
 
     #[test]
     fn tokens_from_before_and_after_a_rotation_are_valid() {
-        let (now, old) = (jiff::Timestamp::now(), authority());
+        let now = jiff::Timestamp::now();
+        let old = authority();
         let before = JoinToken::generate(&old).expect("a token");
         let mut lineage = KeyLineage::new(crate::pki::KeyGeneration::of(old.issued()));
         lineage.introduce(lineage.signing.successor("second", now).expect("a successor"));
         lineage.switch();
         lineage.finish();
-        let (after, new) = (
-            before.repinned(&lineage),
-            lineage.signing.authority().expect("it has a key"),
-        );
+        let after = before.repinned(&lineage);
+        let new = lineage.signing.authority().expect("it has a key");
         assert!(after.is_for(&new) && after.is(&before.to_string()) && before.is_for_any(&lineage));
         let leaf = new
             .server("kube-apiserver", &["localhost".to_owned()], now)
             .expect("a certificate");
-        let (name, issuers) = (
-            ServerName::try_from("localhost").expect("a name"),
-            lineage.server_issuers(),
-        );
+        let name = ServerName::try_from("localhost").expect("a name");
+        let issuers = lineage.server_issuers();
         for token in [before, after] {
             let verifier = PinVerifier { pin: token.pin };
             verifier
@@ -307,7 +306,8 @@ mod tests {
     #[test]
     fn only_the_authority_in_the_token_is_trusted() {
         let now = jiff::Timestamp::now();
-        let (ours, theirs) = (authority(), authority());
+        let ours = authority();
+        let theirs = authority();
         let token = JoinToken::generate(&ours).expect("a token");
         let verifier = PinVerifier {
             pin: token.pin.clone(),

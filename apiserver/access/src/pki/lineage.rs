@@ -261,7 +261,8 @@ pub fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer
 /// Whether a party that trusts `trusted` may trust `offered` instead: each offered authority is trusted already, or `links`
 /// lead to it from a trusted one. The right to write the offer is therefore not the right to add an authority.
 pub fn is_endorsed(trusted: &str, offered: &str, links: &str) -> bool {
-    let (mut known, offered) = (certificates(trusted), certificates(offered));
+    let mut known = certificates(trusted);
+    let offered = certificates(offered);
     for link in certificates(links) {
         let is_authority = parse_x509_certificate(&link).is_ok_and(|(_, parsed)| parsed.is_ca());
         if is_authority && known.iter().any(|signer| is_signed_by(&link, signer)) {

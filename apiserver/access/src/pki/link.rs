@@ -53,10 +53,8 @@ fn link(signer: &CertificateAuthority, signed: &CertificateAuthority) -> Option<
 fn name(certificate: &X509Certificate<'_>) -> Option<DistinguishedName> {
     let mut name = DistinguishedName::new();
     for attribute in certificate.subject().iter_attributes() {
-        let (id, text) = (
-            attribute.attr_type().iter()?.collect::<Vec<u64>>(),
-            attribute.as_str().ok()?,
-        );
+        let id = attribute.attr_type().iter()?.collect::<Vec<u64>>();
+        let text = attribute.as_str().ok()?;
         let value = match attribute.attr_value().tag() == Tag::PrintableString {
             true => DnValue::PrintableString(PrintableString::try_from(text).ok()?),
             false => DnValue::Utf8String(text.to_owned()),

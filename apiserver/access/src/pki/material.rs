@@ -280,7 +280,10 @@ impl CertificateSpec<'_> {
     fn is_met_by(&self, issued: &IssuedCertificate, now: Timestamp) -> bool {
         let parsed = x509_parser::parse_x509_certificate(&issued.certificate);
         let authority = x509_parser::parse_x509_certificate(self.authority);
-        let (Ok((_, certificate)), Ok((_, authority))) = (parsed, authority) else {
+        let Ok((_, certificate)) = parsed else {
+            return false;
+        };
+        let Ok((_, authority)) = authority else {
             return false;
         };
         let subject = certificate.subject();

@@ -68,10 +68,8 @@ impl PeerCertificates {
         let due = renewal_of(&member);
         let lineage = SigningLineages::peers(directory)?;
         let chain = [vec![member.certificate.clone()], lineage.client_issuers()].concat();
-        let (cluster, roots) = (
-            cluster_of(authority.certificate()),
-            TrustedRoots::new(&lineage.roots()),
-        );
+        let cluster = cluster_of(authority.certificate());
+        let roots = TrustedRoots::new(&lineage.roots());
         Ok(PeerCertificates {
             cluster,
             roots,

@@ -97,7 +97,8 @@ mod tests {
                 .server("a", &["a".to_owned()], now)
                 .expect("a certificate")
         };
-        let (first, second) = (issue(), issue());
+        let first = issue();
+        let second = issue();
         let chain = vec![first.certificate.clone(), authority.certificate().clone()];
         let renewable = RenewableCertificate::new(chain, first.key()).expect("a certificate with its key");
         let shared = renewable.clone();

@@ -145,7 +145,8 @@ fn outdated_authority(
     name: &str,
     lineage: &KeyLineage,
 ) -> Result<Vec<(String, String)>, PkiError> {
-    let (certificate_name, key_name) = (format!("{name}.crt"), format!("{name}.key"));
+    let certificate_name = format!("{name}.crt");
+    let key_name = format!("{name}.key");
     let path = directory.join(&certificate_name);
     let text = String::from_utf8_lossy(&read(&path)?.unwrap_or_default()).into_owned();
     let is_current = is_signing(lineage, certificates(&text).first().and_then(key_id), &path)?;
@@ -173,10 +174,8 @@ fn is_signing(lineage: &KeyLineage, id: Option<String>, path: &Path) -> Result<b
 }
 
 fn single(directory: &Path, name: &str) -> Result<KeyLineage, PkiError> {
-    let (path, key) = (
-        directory.join(format!("{name}.crt")),
-        read(&directory.join(format!("{name}.key")))?,
-    );
+    let path = directory.join(format!("{name}.crt"));
+    let key = read(&directory.join(format!("{name}.key")))?;
     let issued = read(&path)?
         .zip(key)
         .and_then(|(certificate, key)| IssuedCertificate::from_pem(&certificate, &key));

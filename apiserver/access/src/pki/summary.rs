@@ -43,10 +43,8 @@ impl CertificateSummary {
             .ok()?
             .to_owned();
         let time = |at: ASN1Time| Timestamp::from_second(at.timestamp()).ok();
-        let (from, until) = (
-            time(parsed.validity().not_before)?,
-            time(parsed.validity().not_after)?,
-        );
+        let from = time(parsed.validity().not_before)?;
+        let until = time(parsed.validity().not_after)?;
         Some(CertificateSummary {
             name,
             purpose,

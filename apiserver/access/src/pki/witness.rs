@@ -79,7 +79,8 @@ mod tests {
         let [peers, cluster] =
             ["peers", "cluster"].map(|name| CertificateAuthority::create(name, now).unwrap());
         let [key, other] = [(); 2].map(|()| RequestKey::generate().unwrap());
-        let (signer, names) = (KeyGeneration::of(peers.issued()), ["peer.example".to_owned()]);
+        let signer = KeyGeneration::of(peers.issued());
+        let names = ["peer.example".to_owned()];
         let chain = WitnessCertificate::sign(&signer, (8, &key.public_pem()), &names, now).unwrap();
         let read = WitnessCertificate::from_pem(&(chain.clone() + &key.pem())).unwrap();
         assert_eq!(read.member(), 8);

@@ -149,7 +149,8 @@ impl CoverageSearch {
     fn note(&mut self, part: PolicyRule) -> Option<()> {
         let bytes = part.compact().len();
         self.missing.push(part);
-        (self.count, self.bytes) = (self.count - 1, self.bytes.checked_sub(bytes)?);
+        self.bytes = self.bytes.checked_sub(bytes)?;
+        self.count -= 1;
         (self.count > 0).then_some(())
     }
 }

@@ -52,7 +52,8 @@ impl ReviewFieldError {
 /// order. `namespace` is that of the request.
 pub fn review_faults(kind: &str, review: &Tree, namespace: &str) -> Vec<ReviewFieldError> {
     let spec = &review["spec"];
-    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let resource = &spec["resourceAttributes"];
+    let path = &spec["nonResourceAttributes"];
     let mut faults = Vec::new();
     if resource.is_object() && path.is_object() {
         let detail = "cannot be specified in combination with resourceAttributes";

@@ -302,7 +302,8 @@ fn messages_of_refusals_are_those_of_upstream() {
 
 #[test]
 fn users_cannot_write_roles_with_permissions_they_do_not_have() {
-    let (index, graph) = (cluster(), NodeRelations::default());
+    let index = cluster();
+    let graph = NodeRelations::default();
     let chain = AuthorizerChain::new(&index, &graph);
     let check = |user: &str, role: Tree, want: &str| {
         let user = UserInfo::authenticated(user, &[]);
@@ -388,7 +389,8 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
 
 #[test]
 fn users_cannot_bind_roles_with_permissions_they_do_not_have() {
-    let (index, graph) = (cluster(), NodeRelations::default());
+    let index = cluster();
+    let graph = NodeRelations::default();
     let chain = AuthorizerChain::new(&index, &graph);
     let check = |user: &str, binding: Tree, want: &str| {
         let user = UserInfo::authenticated(user, &[]);
@@ -449,7 +451,8 @@ fn a_rules_review_lists_the_rules_in_order() {
 
 #[test]
 fn an_access_review_contains_the_reason() {
-    let (index, graph) = (cluster(), NodeRelations::default());
+    let index = cluster();
+    let graph = NodeRelations::default();
     let check = |spec: Tree, want: Tree| {
         let asked = specification(&spec, None);
         let decision = AuthorizerChain::new(&index, &graph).authorize(&asked.user, &asked.attributes);

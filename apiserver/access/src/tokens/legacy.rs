@@ -62,7 +62,8 @@ impl LegacyTokenSecret {
     /// is accepted, because the clocks of servers may differ.
     pub fn day_to_note(&self, now: Timestamp) -> Option<String> {
         let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
-        let (today, tomorrow) = (day(now), day(now + SignedDuration::from_hours(24)));
+        let today = day(now);
+        let tomorrow = day(now + SignedDuration::from_hours(24));
         (self.last_used != today && self.last_used != tomorrow).then_some(today)
     }
 }

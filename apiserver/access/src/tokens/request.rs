@@ -234,11 +234,9 @@ fn bind(
     if !wanted.is_object() {
         return Ok(BoundTo::Account);
     }
-    let (version, kind, name) = (
-        text(&wanted["apiVersion"]),
-        text(&wanted["kind"]),
-        text(&wanted["name"]),
-    );
+    let version = text(&wanted["apiVersion"]);
+    let kind = text(&wanted["kind"]);
+    let name = text(&wanted["name"]);
     let missing = |resource| match name {
         "" => TokenRequestError::BadRequest("Name parameter required.".to_owned()),
         name => TokenRequestError::NotFound {

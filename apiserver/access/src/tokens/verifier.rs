@@ -294,7 +294,8 @@ fn sighting(claims: &TokenClaims, key: &str) -> CredentialUse {
 }
 
 fn check_time(claims: &TokenClaims, now: Timestamp) -> Result<(), TokenVerifyError> {
-    let (early, late) = ((now - LEEWAY).as_second(), (now + LEEWAY).as_second());
+    let early = (now - LEEWAY).as_second();
+    let late = (now + LEEWAY).as_second();
     if late < claims.not_before {
         return Err(TokenVerifyError::NotYetValid);
     }
@@ -393,7 +394,8 @@ pub(crate) fn check_legacy(
         name: claims.account.clone(),
     })?;
     if is_deleted(&account) {
-        let (namespace, name) = (claims.namespace.clone(), claims.account.clone());
+        let namespace = claims.namespace.clone();
+        let name = claims.account.clone();
         return Err(TokenVerifyError::AccountBeingDeleted { namespace, name });
     }
     let uid = account["metadata"]["uid"].as_str().unwrap_or_default();

@@ -109,7 +109,8 @@ pub(super) fn estimate(
 
 /// The size that the schema allows at a path.
 pub(super) fn size_at(path: &[String], sizes: Option<&DeclType>) -> Option<SizeEstimate> {
-    let (sizes, (variable, steps)) = (sizes?, path.split_first()?);
+    let sizes = sizes?;
+    let (variable, steps) = path.split_first()?;
     let found = match steps.split_first() {
         // Below the fields of a device are only maps, whose entries have a size also if they are selected by name.
         Some((field, entries)) if variable == "device" && !entries.iter().any(|step| step == "@keys") => {
@@ -137,7 +138,8 @@ fn element(list: &OperandEstimate, sizes: Option<&DeclType>) -> Option<(bool, Si
 
 fn replace(text: SizeEstimate, old: SizeEstimate, new: SizeEstimate) -> CallEstimate {
     let divided = |text: u64, by: u64| (text as f64 / by as f64).ceil() as u64;
-    let (mut count, mut kept) = (SizeEstimate::fixed(0), SizeEstimate::fixed(0));
+    let mut count = SizeEstimate::fixed(0);
+    let mut kept = SizeEstimate::fixed(0);
     // The longest result.
     if old.min == 0 {
         count.max = text.max.saturating_add(1);

@@ -124,7 +124,9 @@ fn parse_address(text: &str) -> Result<Option<IpAddr>, String> {
 
 fn parse_v4(text: &str) -> Result<Ipv4Addr, String> {
     let mut octets = [0_u8; 4];
-    let (mut position, mut value, mut digits) = (0, 0_u32, 0);
+    let mut position = 0;
+    let mut value = 0_u32;
+    let mut digits = 0;
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             b'0'..=b'9' => {
@@ -147,7 +149,8 @@ fn parse_v4(text: &str) -> Result<Ipv4Addr, String> {
                 }
                 octets[position] = value as u8;
                 position += 1;
-                (value, digits) = (0, 0);
+                value = 0;
+                digits = 0;
             }
             _ => return Err(format!("unexpected character (at {})", quote(&text[at..]))),
         }

@@ -188,7 +188,8 @@ fn quote(text: &str) -> String {
 
 /// Joins the texts of a list.
 pub(crate) fn join<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, EvalError> {
-    let (Some(CelValue::List(list)), separator) = (arguments.first(), arguments.get(1)) else {
+    let separator = arguments.get(1);
+    let Some(CelValue::List(list)) = arguments.first() else {
         return Err(EvalError::NO_OVERLOAD);
     };
     let separator = separator.and_then(CelValue::as_str).unwrap_or_default();

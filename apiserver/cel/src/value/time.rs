@@ -67,13 +67,11 @@ impl TimestampValue {
         }
         let offset = offset(rest)?;
         let small = |range| digits(range).map(|number| number as i8);
-        let (month, day, hour, minute, second) = (
-            small(5..7)?,
-            small(8..10)?,
-            small(11..13)?,
-            small(14..16)?,
-            small(17..19)?,
-        );
+        let month = small(5..7)?;
+        let day = small(8..10)?;
+        let hour = small(11..13)?;
+        let minute = small(14..16)?;
+        let second = small(17..19)?;
         let civil = DateTime::new(digits(0..4)?, month, day, hour, minute, second, fraction).ok()?;
         let local = civil.duration_since(EPOCH).as_nanos();
         Some(
@@ -136,10 +134,8 @@ impl TimestampValue {
     /// The date and the time of day at an offset. At the ends of the supported years, they are those of UTC.
     fn at_offset(&self, offset: Offset) -> DateTime {
         let at = |nanosecond: i128| {
-            let (second, rest) = (
-                nanosecond.div_euclid(NANOSECONDS),
-                nanosecond.rem_euclid(NANOSECONDS),
-            );
+            let second = nanosecond.div_euclid(NANOSECONDS);
+            let rest = nanosecond.rem_euclid(NANOSECONDS);
             EPOCH
                 .checked_add(SignedDuration::new(second as i64, rest as i32))
                 .ok()
@@ -231,7 +227,8 @@ fn time_zone(name: &str) -> Result<TimeZone, EvalError> {
             ))
         })
     };
-    let (hours, minutes) = (number(hours)?, number(minutes)?);
+    let hours = number(hours)?;
+    let minutes = number(minutes)?;
     let minutes = if name.starts_with('-') { -minutes } else { minutes };
     let seconds = hours
         .saturating_mul(60)

@@ -140,8 +140,10 @@ fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
 /// Validates what both kinds have.
 fn validate(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
-    let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), FieldPath::new("spec"));
-    let (name, name_path) = (str_at(spec, "policyName"), path.child("policyName"));
+    let spec = at(obj, "spec").unwrap_or(&Value::Null);
+    let path = FieldPath::new("spec");
+    let name = str_at(spec, "policyName");
+    let name_path = path.child("policyName");
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
     } else {

@@ -24,7 +24,8 @@ pub(super) fn validate(conditions: &[Value], has_params: bool, path: &FieldPath)
         let path = path.index(index);
         let source = str_at(condition, "expression").trim();
         errors.extend(validate_expression(source, has_params, &path.child("expression")));
-        let (name, path) = (str_at(condition, "name"), path.child("name"));
+        let name = str_at(condition, "name");
+        let path = path.child("name");
         if name.is_empty() {
             errors.push(field::required(&path, ""));
             continue;

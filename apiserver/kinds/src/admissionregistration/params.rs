@@ -17,7 +17,8 @@ pub(super) fn validate_kind(spec: &Value, path: &FieldPath) -> FieldErrors {
     };
     let path = path.child("paramKind");
     let mut errors = validate_api_version(str_at(kind, "apiVersion"), &path.child("apiVersion"));
-    let (name, path) = (str_at(kind, "kind"), path.child("kind"));
+    let name = str_at(kind, "kind");
+    let path = path.child("kind");
     let problems = dns_1035_label(&name.to_lowercase());
     if name.is_empty() {
         errors.push(field::required(&path, ""));
@@ -60,7 +61,8 @@ pub(super) fn validate_ref(spec: &Value, path: &FieldPath) -> FieldErrors {
         return FieldErrors::new();
     };
     let path = path.child("paramRef");
-    let (name, has_selector) = (str_at(reference, "name"), at(reference, "selector").is_some());
+    let name = str_at(reference, "name");
+    let has_selector = at(reference, "selector").is_some();
     let mut errors = field::invalid_each(&path.child("name"), name, path_segment_rule(name, false));
     let is_both = !name.is_empty() && has_selector;
     if is_both {
@@ -119,7 +121,8 @@ fn print_selector(selector: &Value) -> String {
         .collect();
     let expressions = list_at(selector, "matchExpressions").iter().map(|requirement| {
         let values = strings_at(requirement, "values").join(" ");
-        let (key, operator) = (str_at(requirement, "key"), str_at(requirement, "operator"));
+        let key = str_at(requirement, "key");
+        let operator = str_at(requirement, "operator");
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
     });
     let expressions: String = expressions.collect();

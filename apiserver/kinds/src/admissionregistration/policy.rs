@@ -56,7 +56,8 @@ pub(super) fn warn_of_name(obj: &Value) -> Vec<String> {
 /// Validates everything up to the match conditions.
 pub(super) fn validate(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
-    let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), FieldPath::new("spec"));
+    let spec = at(obj, "spec").unwrap_or(&Value::Null);
+    let path = FieldPath::new("spec");
     let policy = str_at(spec, "failurePolicy");
     if !["Fail", "Ignore"].contains(&policy) {
         errors.push(field::not_supported(
@@ -108,7 +109,8 @@ pub(super) fn validate_variables(obj: &Value, environment: &mut CelEnvironment) 
     for (index, variable) in list_at(obj, "spec.variables").iter().enumerate() {
         let path = FieldPath::new("spec.variables");
         let path = path.index(index);
-        let (name, source) = (str_at(variable, "name"), str_at(variable, "expression"));
+        let name = str_at(variable, "name");
+        let source = str_at(variable, "expression");
         if name.trim().is_empty() {
             errors.push(field::required(&path.child("name"), "name is not specified"));
         } else if !is_identifier(name) {

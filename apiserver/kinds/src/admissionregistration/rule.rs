@@ -60,7 +60,8 @@ fn validate_resources(resources: &[&str], path: &FieldPath) -> FieldErrors {
         return field::required(path, "").into();
     }
     let mut errors = FieldErrors::new();
-    let (mut with_all_subresources, mut of_all_resources) = (HashSet::new(), HashSet::new());
+    let mut with_all_subresources = HashSet::new();
+    let mut of_all_resources = HashSet::new();
     let mut last_plain = None;
     for (index, text) in resources.iter().enumerate() {
         let path = path.index(index);

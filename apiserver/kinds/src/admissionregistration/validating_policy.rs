@@ -101,10 +101,8 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
     }
     errors.extend(policy::validate_variables(obj, &mut environment));
     let path = FieldPath::new("spec");
-    let (validations, annotations) = (
-        list_at(obj, "spec.validations"),
-        list_at(obj, "spec.auditAnnotations"),
-    );
+    let validations = list_at(obj, "spec.validations");
+    let annotations = list_at(obj, "spec.auditAnnotations");
     if validations.is_empty() && annotations.is_empty() {
         let text = "validations or auditAnnotations must contain at least one item";
         errors
@@ -134,7 +132,8 @@ fn validate_validation(
     let is_blank = |text: &str| !text.is_empty() && text.trim().is_empty();
     let text = |name: &str| str_at(validation, name);
     let mut errors = FieldErrors::new();
-    let (source, place) = (text("expression"), path.child("expression"));
+    let source = text("expression");
+    let place = path.child("expression");
     if source.trim().is_empty() {
         errors.push(field::required(&place, "expression is not specified"));
     } else {
@@ -146,7 +145,8 @@ fn validate_validation(
             &place,
         ));
     }
-    let (source, place) = (text("messageExpression"), path.child("messageExpression"));
+    let source = text("messageExpression");
+    let place = path.child("messageExpression");
     if is_blank(source) {
         errors.push(field::invalid(&place, source, BLANK));
     } else if !source.is_empty() {
@@ -158,7 +158,8 @@ fn validate_validation(
             &place,
         ));
     }
-    let (message, place) = (text("message"), path.child("message"));
+    let message = text("message");
+    let place = path.child("message");
     if is_blank(message) {
         errors.push(field::invalid(&place, message, BLANK));
     } else if message.trim().contains(['\n', '\r']) {
@@ -173,10 +174,8 @@ fn validate_validation(
 }
 
 fn validate_annotations(obj: &Value, environment: &CelEnvironment, path: &FieldPath) -> FieldErrors {
-    let (name, annotations) = (
-        str_at(obj, "metadata.name"),
-        list_at(obj, "spec.auditAnnotations"),
-    );
+    let name = str_at(obj, "metadata.name");
+    let annotations = list_at(obj, "spec.auditAnnotations");
     let mut errors = FieldErrors::new();
     let mut keys = HashSet::new();
     if annotations.len() > ANNOTATIONS_MAX {
@@ -185,17 +184,16 @@ fn validate_annotations(obj: &Value, environment: &CelEnvironment, path: &FieldP
     }
     for (index, annotation) in annotations.iter().enumerate() {
         let path = path.index(index);
-        let (key, place) = (str_at(annotation, "key"), path.child("key"));
+        let key = str_at(annotation, "key");
+        let place = path.child("key");
         if name.is_empty() {
             errors.push(field::invalid(&place, key, "requires metadata.name be non-empty"));
         } else {
             let full = format!("{name}/{key}");
             errors.extend(field::invalid_each(&place, &full, qualified_name(&full)));
         }
-        let (source, value) = (
-            str_at(annotation, "valueExpression"),
-            path.child("valueExpression"),
-        );
+        let source = str_at(annotation, "valueExpression");
+        let value = path.child("valueExpression");
         match source.trim() {
             "" => errors.push(field::required(&value, "valueExpression is not specified")),
             trimmed if trimmed.len() > ANNOTATION_BYTES_MAX => {
@@ -225,7 +223,8 @@ fn validate_status(obj: &Value) -> FieldErrors {
         if str_at(warning, "warning").is_empty() {
             errors.push(field::required(&path.child("warning"), ""));
         }
-        let (place, path) = (str_at(warning, "fieldRef").trim(), path.child("fieldRef"));
+        let place = str_at(warning, "fieldRef").trim();
+        let path = path.child("fieldRef");
         if place.is_empty() {
             errors.push(field::required(&path, ""));
         } else if JsonPath::parse(&format!(".{place}")).is_none() {

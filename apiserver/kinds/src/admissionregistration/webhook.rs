@@ -301,7 +301,8 @@ fn validate_versions(webhook: &Value, stored: RelaxedRules, path: &FieldPath) ->
     if versions.is_empty() {
         return field::required(path, format!("must specify one of {known}")).into();
     }
-    let (mut errors, mut seen) = (FieldErrors::new(), HashSet::new());
+    let mut errors = FieldErrors::new();
+    let mut seen = HashSet::new();
     for (index, version) in versions.iter().enumerate() {
         let path = path.index(index);
         if !seen.insert(version) {

@@ -11,7 +11,9 @@ pub(super) fn find<'a>(
     brackets: bool,
 ) -> Result<(Vec<String>, &'a StructuralSchema), String> {
     const END: &str = "unexpected end of JSON path";
-    let (mut names, mut schema, mut rest) = (Vec::new(), root, path);
+    let mut names = Vec::new();
+    let mut schema = root;
+    let mut rest = path;
     while let Some(mark) = rest.chars().next() {
         let name;
         match mark {
@@ -55,7 +57,8 @@ pub(super) fn find<'a>(
 /// The path of a field as errors contain it, below the path of the value: `spec.m[k]`. Returns `None` for an invalid path.
 pub(super) fn place(path: &str, root: &StructuralSchema) -> Option<String> {
     let (names, _) = find(path, root, true).ok()?;
-    let (mut place, mut schema) = (String::new(), root);
+    let mut place = String::new();
+    let mut schema = root;
     for name in names {
         let above = FieldPath::new(&place);
         place = if schema.properties.is_empty() {

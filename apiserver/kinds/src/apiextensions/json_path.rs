@@ -108,7 +108,8 @@ fn name(text: &str) -> (String, &str) {
 
 /// The end of a text in brackets, which can contain quoted and nested brackets.
 fn closing(text: &str) -> Option<usize> {
-    let (mut depth, mut quote) = (0, None);
+    let mut depth = 0;
+    let mut quote = None;
     for (at, next) in text.char_indices() {
         match (next, quote) {
             ('\'' | '"', None) => quote = Some(next),

@@ -16,7 +16,10 @@ pub(super) struct ItemsByKey<'a> {
 
 impl<'a> ItemsByKey<'a> {
     pub(super) fn new(list: Option<&'a ListKind>, old: Option<&'a Value>) -> Self {
-        let (Some(ListKind::Map(keys)), Some(Value::Array(old))) = (list, old) else {
+        let Some(ListKind::Map(keys)) = list else {
+            return Self::default();
+        };
+        let Some(Value::Array(old)) = old else {
             return Self::default();
         };
         let mut items = HashMap::with_capacity(old.len());

@@ -135,13 +135,12 @@ impl CustomDefinition {
                     Some(deprecation(&all[place], newest, &group, str_at(names, "kind")));
             }
         }
-        let (mut selectable, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut selectable = Vec::new();
+        let mut seen = BTreeSet::new();
         for field in versions.iter().flat_map(|version| &version.fields) {
             if seen.insert(field) {
-                let (stored, path) = (
-                    format!("{field}@{generation}"),
-                    JsonPath::parse(&format!(".{field}")),
-                );
+                let stored = format!("{field}@{generation}");
+                let path = JsonPath::parse(&format!(".{field}"));
                 selectable.push(SelectableField {
                     name: field.clone(),
                     stored,

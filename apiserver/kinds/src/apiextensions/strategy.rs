@@ -419,7 +419,8 @@ fn text_of(path: Option<&super::json_path::JsonPath>, obj: &Value) -> String {
 fn row_budget(obj: &Value, columns: usize) -> TreeBudget {
     const PASSES: usize = 8;
     const FREE: usize = 16 << 10;
-    let (size, free) = (TreeSize::of(obj), FREE + 64 * columns);
+    let size = TreeSize::of(obj);
+    let free = FREE + 64 * columns;
     TreeBudget::new(TreeSize {
         values: free + PASSES * size.values,
         bytes: free + PASSES * size.bytes,

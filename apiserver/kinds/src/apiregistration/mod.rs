@@ -121,7 +121,8 @@ impl Strategy for ApiServiceStrategy {
 
 fn spec(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec");
-    let (group, version) = (str_at(obj, "spec.group"), str_at(obj, "spec.version"));
+    let group = str_at(obj, "spec.group");
+    let version = str_at(obj, "spec.version");
     let mut errors = FieldErrors::new();
     if group.is_empty() {
         if version != "v1" {

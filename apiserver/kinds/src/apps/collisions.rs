@@ -8,10 +8,8 @@ use crate::tree::int_at;
 
 /// Returns an error when the count is lower than before.
 pub(super) fn not_decremented(new: &Value, old: &Value) -> Option<FieldError> {
-    let (count, before) = (
-        int_at(new, "status.collisionCount"),
-        int_at(old, "status.collisionCount"),
-    );
+    let count = int_at(new, "status.collisionCount");
+    let before = int_at(old, "status.collisionCount");
     before
         .filter(|before| count.is_none_or(|count| count < *before))
         .map(|_| {

@@ -46,7 +46,8 @@ impl Strategy for ControllerRevisionStrategy {
     fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(own_errors(new));
-        let (data, before) = (at(new, "data"), at(old, "data"));
+        let data = at(new, "data");
+        let before = at(old, "data");
         if data != before {
             let value = BadValue::Json(data.cloned().unwrap_or(Value::Null));
             errors.push(field::invalid(&FieldPath::new("data"), value, meta::IMMUTABLE));

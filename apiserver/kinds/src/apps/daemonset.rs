@@ -222,8 +222,10 @@ fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
-    let (unavailable, surge) = (at(rolling, "maxUnavailable"), at(rolling, "maxSurge"));
-    let (unavailable_path, surge_path) = (path.child("maxUnavailable"), path.child("maxSurge"));
+    let unavailable = at(rolling, "maxUnavailable");
+    let surge = at(rolling, "maxSurge");
+    let unavailable_path = path.child("maxUnavailable");
+    let surge_path = path.child("maxSurge");
     let mut errors = amount::validate(unavailable, &unavailable_path);
     errors.extend(amount::validate(surge, &surge_path));
     errors.extend(amount::at_most_all(unavailable, &unavailable_path));

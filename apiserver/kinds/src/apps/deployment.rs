@@ -178,7 +178,8 @@ fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
-    let (unavailable, surge) = (at(rolling, "maxUnavailable"), at(rolling, "maxSurge"));
+    let unavailable = at(rolling, "maxUnavailable");
+    let surge = at(rolling, "maxSurge");
     let unavailable_path = path.child("maxUnavailable");
     let mut errors = amount::validate(unavailable, &unavailable_path);
     errors.extend(amount::validate(surge, &path.child("maxSurge")));

@@ -349,7 +349,8 @@ fn completed_template(spec: &Value) -> Value {
         .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
         .collect();
     volumes.dedup();
-    let (others, names) = (list_at(&template, "spec.volumes"), BTreeSet::from_iter(names));
+    let others = list_at(&template, "spec.volumes");
+    let names = BTreeSet::from_iter(names);
     volumes.extend(
         others
             .iter()

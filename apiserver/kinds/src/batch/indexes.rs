@@ -5,7 +5,8 @@ pub(crate) fn count(text: &str, completions: i64) -> Result<i64, String> {
     if text.is_empty() {
         return Ok(0);
     }
-    let (mut total, mut last) = (0, None);
+    let mut total = 0;
+    let mut last = None;
     for part in text.split(',') {
         let (start, end) = interval(part, completions)?;
         if let Some(last) = last.filter(|last| *last >= start) {
@@ -26,8 +27,10 @@ pub(crate) fn overlap(left: &str, right: &str, completions: i64) -> Option<i64> 
             .filter_map(|part| interval(part, completions).ok())
             .collect()
     };
-    let (left, right) = (read(left), read(right));
-    let (mut at_left, mut at_right) = (0, 0);
+    let left = read(left);
+    let right = read(right);
+    let mut at_left = 0;
+    let mut at_right = 0;
     while let (Some(one), Some(other)) = (left.get(at_left), right.get(at_right)) {
         if one.0 <= other.1 && other.0 <= one.1 {
             return Some(one.0.max(other.0));

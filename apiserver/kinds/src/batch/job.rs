@@ -183,10 +183,8 @@ fn copy_template_labels(obj: &mut Value) {
 /// Adds the name and uid to the labels of the template, and the uid to the selector. Existing labels are
 /// kept; validation rejects wrong ones.
 fn generate_selector(obj: &mut Value) {
-    let (name, uid) = (
-        str_at(obj, "metadata.name").to_owned(),
-        str_at(obj, "metadata.uid").to_owned(),
-    );
+    let name = str_at(obj, "metadata.name").to_owned();
+    let uid = str_at(obj, "metadata.uid").to_owned();
     let mut labels = map_at(obj, "spec.template.metadata.labels")
         .cloned()
         .unwrap_or_default();
@@ -225,12 +223,14 @@ fn generated_errors(obj: &Value, waivers: &spec::JobValidationOptions) -> FieldE
     if bool_at(obj, "spec.manualSelector") == Some(true) || at(obj, "spec.selector").is_none() {
         return FieldErrors::new();
     }
-    let (name, uid) = (str_at(obj, "metadata.name"), str_at(obj, "metadata.uid"));
+    let name = str_at(obj, "metadata.name");
+    let uid = str_at(obj, "metadata.uid");
     let mut errors = FieldErrors::new();
     if uid.is_empty() {
         errors.push(field::required(&FieldPath::new("metadata.uid"), ""));
     }
-    let (legacy_uid, legacy_name) = (UID_LABELS[0], NAME_LABELS[0]);
+    let legacy_uid = UID_LABELS[0];
+    let legacy_name = NAME_LABELS[0];
     let mut expected = vec![(legacy_uid, uid), (legacy_name, name)];
     if !waivers.old_labels {
         expected.extend([(UID_LABELS[1], uid), (NAME_LABELS[1], name)]);
@@ -295,10 +295,8 @@ fn completions(obj: &Value) -> String {
 }
 
 fn duration(obj: &Value, now: Timestamp) -> String {
-    let (start, end) = (
-        str_at(obj, "status.startTime"),
-        str_at(obj, "status.completionTime"),
-    );
+    let start = str_at(obj, "status.startTime");
+    let end = str_at(obj, "status.completionTime");
     match (start.is_empty(), end.parse::<Timestamp>()) {
         (true, _) => String::new(),
         (false, Ok(end)) => columns::since(start, end),

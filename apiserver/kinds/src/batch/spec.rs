@@ -166,7 +166,8 @@ fn mode_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let (completions, parallelism) = (int_at(spec, "completions"), int_at(spec, "parallelism"));
+    let completions = int_at(spec, "completions");
+    let parallelism = int_at(spec, "parallelism");
     let failed = int_at(spec, "maxFailedIndexes");
     let failed_path = path.child("maxFailedIndexes");
     let parallelism_path = path.child("parallelism");

@@ -96,12 +96,11 @@ fn number_errors(job: &Value) -> FieldErrors {
 fn end_errors(change: &JobUpdate<'_>) -> FieldErrors {
     let job = change.new;
     let has = |ty: &str| has_condition(job, ty);
-    let (completed, failed) = (has("Complete"), has("Failed"));
+    let completed = has("Complete");
+    let failed = has("Failed");
     let complete_changed = change.of_condition("Complete");
-    let (start, end) = (
-        str_at(job, "status.startTime"),
-        str_at(job, "status.completionTime"),
-    );
+    let start = str_at(job, "status.startTime");
+    let end = str_at(job, "status.completionTime");
     let end_changed = complete_changed || change.of("completionTime");
     let end_path = path("completionTime");
     let mut errors = FieldErrors::new();
@@ -194,8 +193,10 @@ fn index_errors(change: &JobUpdate<'_>) -> FieldErrors {
     let failed = at(job, "status.failedIndexes").and_then(Value::as_str);
     let completions = int_at(job, "spec.completions");
     let per_index = at(job, "spec.backoffLimitPerIndex").is_some();
-    let (completed_changed, failed_changed) = (change.of("completedIndexes"), change.of("failedIndexes"));
-    let (completed_path, failed_path) = (path("completedIndexes"), path("failedIndexes"));
+    let completed_changed = change.of("completedIndexes");
+    let failed_changed = change.of("failedIndexes");
+    let completed_path = path("completedIndexes");
+    let failed_path = path("failedIndexes");
     let mut errors = FieldErrors::new();
     if let (true, Some(completions)) = (completed_changed, completions)
         && let Err(text) = indexes::count(completed, completions)
@@ -268,7 +269,8 @@ fn success_errors(job: &Value) -> FieldErrors {
 
 /// Rejects changes that revert the progress of a job.
 fn transition_errors(change: &JobUpdate<'_>) -> FieldErrors {
-    let (new, old) = (change.new, change.old);
+    let new = change.new;
+    let old = change.old;
     let is_removed = |ty: &str| has_condition(old, ty) && !has_condition(new, ty);
     let mut errors: FieldErrors = ["Failed", "Complete", "FailureTarget"]
         .into_iter()
@@ -286,7 +288,8 @@ fn transition_errors(change: &JobUpdate<'_>) -> FieldErrors {
         let text = "cannot decrease the succeeded counter";
         errors.push(field::invalid(&path("succeeded"), number(new, "succeeded"), text));
     }
-    let (end, old_end) = (at(new, "status.completionTime"), at(old, "status.completionTime"));
+    let end = at(new, "status.completionTime");
+    let old_end = at(old, "status.completionTime");
     if end.is_some() && old_end.is_some() && end != old_end {
         errors.push(field::invalid(
             &path("completionTime"),

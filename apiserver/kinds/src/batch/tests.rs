@@ -111,7 +111,8 @@ fn the_template_of_a_running_job_is_immutable() {
 
 /// Replaces the status of a job and compares the errors of the update.
 fn check_status(before: Value, after: Value, errors: &[&str]) {
-    let (mut old, mut new) = (job(json!({})), job(json!({})));
+    let mut old = job(json!({}));
+    let mut new = job(json!({}));
     old["status"] = before;
     new["status"] = after;
     assert_eq!(

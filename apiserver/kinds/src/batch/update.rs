@@ -34,7 +34,8 @@ pub(super) fn errors(new: &Value, old: &Value) -> FieldErrors {
 /// printed.
 fn fixed(new: &Value, old: &Value, name: &str, ty: Option<&'static str>) -> Option<FieldError> {
     let path = format!("spec.{name}");
-    let (new, old) = (at(new, &path), at(old, &path));
+    let new = at(new, &path);
+    let old = at(old, &path);
     let value = || ty.map_or_else(|| BadValue::from(new), |ty| internal::bad_value(ty, new));
     (!same(new, old)).then(|| field::invalid(&FieldPath::new(&path), value(), IMMUTABLE))
 }

@@ -66,7 +66,8 @@ impl Strategy for PodCertificateRequestStrategy {
     }
 
     fn validate(&self, obj: &Value) -> FieldErrors {
-        let (spec, path) = (&obj["spec"], FieldPath::new("spec"));
+        let spec = &obj["spec"];
+        let path = FieldPath::new("spec");
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(signer_name::validate(
             str_at(spec, "signerName"),
@@ -86,10 +87,8 @@ impl Strategy for PodCertificateRequestStrategy {
                 _ => errors.push(field::too_long(&path.child(uid), UID_BYTES_MAX)),
             }
         }
-        let (seconds, max) = (
-            int_at(obj, SECONDS).unwrap_or(0),
-            seconds_max(str_at(spec, "signerName")),
-        );
+        let seconds = int_at(obj, SECONDS).unwrap_or(0);
+        let max = seconds_max(str_at(spec, "signerName"));
         if !(3600..=max).contains(&seconds) {
             errors.push(field::invalid(
                 &FieldPath::new(SECONDS),
@@ -154,7 +153,9 @@ pub(crate) fn seconds_max(signer: &str) -> i64 {
 
 /// Validates what a pod tells its signer.
 pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &FieldPath) -> FieldErrors {
-    let (entries, path, mut errors) = (entries_at(owner, name), path.child(name), FieldErrors::new());
+    let entries = entries_at(owner, name);
+    let path = path.child(name);
+    let mut errors = FieldErrors::new();
     for key in entries.iter().map(|(key, _)| key.to_lowercase()) {
         let faults = meta::validate_label_name(&key, &path);
         if key.is_empty() {
@@ -212,15 +213,14 @@ fn status_errors(new: &Value, old: &Value) -> FieldErrors {
 }
 
 fn condition_errors(status: &Value) -> FieldErrors {
-    let (mut errors, mut has_outcome) = (FieldErrors::new(), false);
+    let mut errors = FieldErrors::new();
+    let mut has_outcome = false;
     for (index, condition) in list_at(status, "conditions").iter().enumerate() {
         // Upstream's path has this dot too.
         let place = format!("status.conditions.[{index}]");
-        let (path, kind, state) = (
-            FieldPath::new(&place),
-            str_at(condition, "type"),
-            str_at(condition, "status"),
-        );
+        let path = FieldPath::new(&place);
+        let kind = str_at(condition, "type");
+        let state = str_at(condition, "status");
         if !OUTCOMES.contains(&kind) {
             errors.push(field::not_supported(&path.child("type"), kind, &OUTCOMES));
             continue;

@@ -223,7 +223,8 @@ fn validate_whole(obj: &Value, old: Option<&Value>) -> FieldErrors {
         ));
     }
     errors.extend(validate_usages(obj, &leniency, &path.child("usages")));
-    let (signer, signer_path) = (str_at(obj, "spec.signerName"), path.child("signerName"));
+    let signer = str_at(obj, "spec.signerName");
+    let signer_path = path.child("signerName");
     if signer == signers::LEGACY && !leniency.legacy_signer {
         let text = "the legacy signerName is not allowed via this API version";
         errors.push(field::invalid(&signer_path, signer, text));
@@ -339,10 +340,8 @@ fn validate_changes(sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
             }
         }
     }
-    let (after, before) = (
-        str_at(new, "status.certificate"),
-        str_at(old, "status.certificate"),
-    );
+    let after = str_at(new, "status.certificate");
+    let before = str_at(old, "status.certificate");
     if after != before {
         let path = FieldPath::new("status.certificate");
         if sub != Subresource::Status {

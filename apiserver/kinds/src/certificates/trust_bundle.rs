@@ -68,7 +68,8 @@ impl Strategy for TrustBundleStrategy {
 
 /// The name begins with that of the signer, so only who may attest for a signer can take its names.
 fn name_errors(obj: &Value) -> FieldErrors {
-    let (signer, mut errors) = (str_at(obj, SIGNER), FieldErrors::new());
+    let signer = str_at(obj, SIGNER);
+    let mut errors = FieldErrors::new();
     let prefix = if signer.is_empty() {
         String::new()
     } else {
@@ -103,7 +104,8 @@ fn bundle_errors(text: &str) -> FieldErrors {
         return field::too_long(&path, BYTES_MAX).into();
     }
     let blocks = pem::blocks(text.as_bytes());
-    let (mut faults, mut places) = (Vec::new(), BTreeMap::<&[u8], Vec<String>>::new());
+    let mut faults = Vec::new();
+    let mut places = BTreeMap::<&[u8], Vec<String>>::new();
     for (index, block) in blocks.iter().enumerate() {
         faults.extend(fault_of(block).map(|fault| format!("entry {index} {fault}")));
         places.entry(&block.bytes).or_default().push(index.to_string());

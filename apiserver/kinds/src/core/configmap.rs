@@ -28,7 +28,8 @@ impl Strategy for ConfigMapStrategy {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let binary = map_at(obj, "binaryData");
         let mut bytes = 0;
-        let (data_path, binary_path) = (FieldPath::new("data"), FieldPath::new("binaryData"));
+        let data_path = FieldPath::new("data");
+        let binary_path = FieldPath::new("binaryData");
         for (key, value) in map_at(obj, "data").into_iter().flatten() {
             let path = data_path.key(key);
             errors.extend(field::invalid_each(&path, key, config_key(key)));

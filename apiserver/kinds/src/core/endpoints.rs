@@ -114,7 +114,8 @@ fn print_endpoints(obj: &Value) -> String {
 }
 
 fn subset_addresses(subset: &Value) -> impl Iterator<Item = String> {
-    let (addresses, ports) = (list_at(subset, "addresses"), list_at(subset, "ports"));
+    let addresses = list_at(subset, "addresses");
+    let ports = list_at(subset, "ports");
     let numbers = ports.iter().map(|port| Some(int_at(port, "port").unwrap_or(0)));
     numbers
         .chain(ports.is_empty().then_some(None))
@@ -159,7 +160,8 @@ fn validate_subsets(obj: &Value) -> FieldErrors {
 }
 
 fn validate_address(address: &Value, path: &FieldPath) -> FieldErrors {
-    let (ip, hostname) = (str_at(address, "ip"), str_at(address, "hostname"));
+    let ip = str_at(address, "ip");
+    let hostname = str_at(address, "hostname");
     let ip_path = path.child("ip");
     let (mut errors, range_errors) = match ip.parse::<Ipv4Addr>() {
         Ok(parsed) => (
@@ -222,7 +224,8 @@ mod tests {
     #[test]
     fn a_cell_counts_the_addresses_that_it_does_not_show() {
         let subset = |ip: &str, addresses: usize, ports: usize| {
-            let (address, port) = (json!({"ip": ip}), json!({"port": 80}));
+            let address = json!({"ip": ip});
+            let port = json!({"port": 80});
             json!({"addresses": vec![address; addresses], "ports": vec![port; ports]})
         };
         let subsets = [

@@ -193,7 +193,8 @@ fn validate_namespace(obj: &Value, namespace: &str) -> Option<FieldError> {
 }
 
 fn validate_reporter(obj: &Value, reporter: &str) -> FieldErrors {
-    let (controller, path) = (str_at(obj, "reportingComponent"), FieldPath::new(reporter));
+    let controller = str_at(obj, "reportingComponent");
+    let path = FieldPath::new(reporter);
     let mut errors = FieldErrors::new();
     if controller.is_empty() {
         errors.push(field::required(&path, ""));

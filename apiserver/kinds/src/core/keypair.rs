@@ -189,7 +189,8 @@ mod tests {
                 rcgen::generate_simple_self_signed(vec![name.to_owned()]).expect("a certificate can be made");
             (made.cert.pem(), made.signing_key.serialize_pem())
         };
-        let ((certificate, key), (_, other)) = (pair("a"), pair("b"));
+        let (certificate, key) = pair("a");
+        let (_, other) = pair("b");
         assert_eq!(check(certificate.as_bytes(), key.as_bytes()), Ok(()));
         assert_eq!(
             check(certificate.as_bytes(), other.as_bytes()),

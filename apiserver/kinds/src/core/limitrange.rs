@@ -186,8 +186,10 @@ fn names(item: &Value, list: &str, path: &FieldPath) -> FieldErrors {
 /// Validates that minimum <= default request <= default limit <= maximum.
 fn order_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> FieldErrors {
     let of = |list: &ResourceQuantities| list.get(resource).cloned();
-    let (min, max) = (of(&item.min), of(&item.max));
-    let (default, request) = (of(&item.default), of(&item.default_request));
+    let min = of(&item.min);
+    let max = of(&item.max);
+    let default = of(&item.default);
+    let request = of(&item.default_request);
     // The smaller value, the greater value, their names, the value in the error, and its list.
     let min_default = ("min value", "default value");
     let pairs = [
@@ -266,7 +268,8 @@ fn ratio_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
 
 /// The default limit and the default request must be equal for a resource that cannot be overcommitted.
 fn overcommit_error(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Option<FieldError> {
-    let (default, request) = (item.default.get(resource)?, item.default_request.get(resource)?);
+    let default = item.default.get(resource)?;
+    let request = item.default_request.get(resource)?;
     let text = format!("default value {default} must equal to defaultRequest value {request} in {resource}");
     (!may_overcommit(resource) && default != request).then(|| field::invalid(path, request.to_string(), text))
 }

@@ -22,7 +22,8 @@ const MILLI_MAX: i64 = i64::MAX / 1000;
 /// used.
 pub fn default_pod(pod: &mut Value, ranges: &[Value]) {
     for range in ranges {
-        let (requests, limits) = (defaults(range, "defaultRequest"), defaults(range, "default"));
+        let requests = defaults(range, "defaultRequest");
+        let limits = defaults(range, "default");
         let mut set_here: Vec<String> = Vec::new();
         for (list, noun) in [
             ("spec.containers", "container"),
@@ -83,10 +84,8 @@ pub fn check_pod(pod: &Value, ranges: &[Value]) -> Result<(), String> {
                 .into_iter()
                 .flat_map(|list| list_at(spec, list));
             for container in containers {
-                let (requests, limits) = (
-                    resources_at(container, "resources.requests"),
-                    resources_at(container, "resources.limits"),
-                );
+                let requests = resources_at(container, "resources.requests");
+                let limits = resources_at(container, "resources.limits");
                 bounds(item, &requests, &limits, errors);
             }
         }

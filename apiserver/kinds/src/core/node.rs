@@ -233,11 +233,9 @@ fn validate_taints(obj: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     for (index, taint) in list_at(obj, "spec.taints").iter().enumerate() {
         let path = path.index(index);
-        let (key, value, effect) = (
-            str_at(taint, "key"),
-            str_at(taint, "value"),
-            str_at(taint, "effect"),
-        );
+        let key = str_at(taint, "key");
+        let value = str_at(taint, "value");
+        let effect = str_at(taint, "effect");
         errors.extend(validate_label_name(key, &path.child("key")));
         let texts = label_value(value);
         if !texts.is_empty() {
@@ -386,7 +384,8 @@ fn validate_addresses(obj: &Value) -> FieldErrors {
 fn validate_fixed(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let text = |name: &str| format!("node updates may not change {name} except from \"\" to valid");
-    let (before, after) = (strings_at(old, "spec.podCIDRs"), strings_at(new, "spec.podCIDRs"));
+    let before = strings_at(old, "spec.podCIDRs");
+    let after = strings_at(new, "spec.podCIDRs");
     let path = FieldPath::new("spec.podCIDRs");
     if !before.is_empty() && before.len() != after.len() {
         errors.push(field::forbidden(&path, text("podCIDR")));

@@ -198,7 +198,8 @@ fn leniency(old: &Value) -> ClaimValidationOptions {
 
 fn spec_update_errors(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    let (mut wanted, mut stored) = (new.clone(), old.clone());
+    let mut wanted = new.clone();
+    let mut stored = old.clone();
     if str_at(old, "spec.volumeName").is_empty() {
         carry_over(&mut stored, new, "spec.volumeName");
     }
@@ -229,7 +230,8 @@ fn spec_update_errors(new: &Value, old: &Value) -> FieldErrors {
             format!("{FIXED_SPEC}\n{diff}"),
         ));
     }
-    let (now, before) = (claims::requested(new), claims::requested(old));
+    let now = claims::requested(new);
+    let before = claims::requested(old);
     if now < before && now <= claims::storage(old, "status.capacity") {
         errors.push(field::forbidden(
             &FieldPath::new(SIZE),

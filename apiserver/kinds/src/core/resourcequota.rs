@@ -111,7 +111,8 @@ impl Strategy for ResourceQuotaStrategy {
         let hard = resources_at(new, "spec.hard");
         let mut warnings = Vec::new();
         for name in ["cpu", "memory", "storage", "ephemeral-storage"] {
-            let (requests, limits) = (format!("requests.{name}"), format!("limits.{name}"));
+            let requests = format!("requests.{name}");
+            let limits = format!("limits.{name}");
             let short = hard
                 .get_key_value(name)
                 .filter(|_| matches!(name, "cpu" | "memory"));
@@ -177,7 +178,8 @@ fn quantities(obj: &Value, list: &str) -> FieldErrors {
     let path = FieldPath::new(list);
     let mut errors = FieldErrors::new();
     for (name, amount) in map_at(obj, list).into_iter().flatten() {
-        let (path, amount) = (path.key(name), quantity::of(amount));
+        let path = path.key(name);
+        let amount = quantity::of(amount);
         errors.extend(resource_name(name, &path));
         if !name.contains('/') && !is_standard(name) {
             errors.push(field::invalid(
@@ -293,7 +295,8 @@ fn scope_selector(obj: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn requirement_errors(requirement: &Value, path: &FieldPath) -> FieldErrors {
-    let (scope, operator) = (str_at(requirement, "scopeName"), str_at(requirement, "operator"));
+    let scope = str_at(requirement, "scopeName");
+    let operator = str_at(requirement, "operator");
     let values = strings_at(requirement, "values");
     let mut errors = FieldErrors::new();
     let takes_values = matches!(scope, "PriorityClass" | "VolumeAttributesClass");

@@ -233,7 +233,8 @@ fn validate_endpoint(endpoint: &Value, family: &str, path: &FieldPath) -> FieldE
     let addresses_path = path.child("addresses");
     let has = Endpoint::of(endpoint);
     let addresses = has.addresses.items().iter().filter_map(Value::as_str);
-    let (mut errors, count) = (FieldErrors::new(), addresses.clone().count());
+    let mut errors = FieldErrors::new();
+    let count = addresses.clone().count();
     if count == 0 {
         errors.push(field::required(
             &addresses_path,

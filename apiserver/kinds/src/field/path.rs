@@ -132,7 +132,8 @@ mod tests {
             .iter()
             .flat_map(|&first| lengths.map(|second| (first, second)))
         {
-            let (first, second) = (name(first), name(second));
+            let first = name(first);
+            let second = name(second);
             let mut expected = budget::path(format!("spec.{first}"));
             expected = budget::path(format!("{expected}[7][{second}]"));
             expected = budget::path(format!("{expected}.{first}")) + "[3]";

@@ -135,9 +135,12 @@ fn validate_mandatory(obj: &Value) -> Option<FieldError> {
 
 fn validate_spec(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec");
-    let (kind, type_path) = (str_at(obj, "spec.type"), path.child("type"));
-    let (exempt, limited) = (at(obj, "spec.exempt"), at(obj, "spec.limited"));
-    let (exempt_path, limited_path) = (path.child("exempt"), path.child("limited"));
+    let kind = str_at(obj, "spec.type");
+    let type_path = path.child("type");
+    let exempt = at(obj, "spec.exempt");
+    let limited = at(obj, "spec.limited");
+    let exempt_path = path.child("exempt");
+    let limited_path = path.child("limited");
     let mut errors = FieldErrors::new();
     if (str_at(obj, "metadata.name") == "exempt") != (kind == "Exempt") {
         let text = "must be 'Exempt' if and only if `name` is 'exempt'";
@@ -231,7 +234,9 @@ fn validate_response(response: &Value, path: &FieldPath) -> FieldErrors {
 
 fn validate_queuing(queuing: &Value, path: &FieldPath) -> FieldErrors {
     let number = |name: &str| int_at(queuing, name).unwrap_or(0);
-    let (queues, hand, length) = (number("queues"), number("handSize"), number("queueLengthLimit"));
+    let queues = number("queues");
+    let hand = number("handSize");
+    let length = number("queueLengthLimit");
     let mut errors = FieldErrors::new();
     if length <= 0 {
         errors.push(field::invalid(

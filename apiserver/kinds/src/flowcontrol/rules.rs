@@ -29,7 +29,8 @@ const SUBJECT_FIELDS: [(&str, &str); 3] = [
 
 /// Validates one rule.
 pub(super) fn validate(rule: &Value, path: &FieldPath) -> FieldErrors {
-    let (subjects, subjects_path) = (list_at(rule, "subjects"), path.child("subjects"));
+    let subjects = list_at(rule, "subjects");
+    let subjects_path = path.child("subjects");
     let mut errors = FieldErrors::new();
     if subjects.is_empty() {
         errors.push(field::required(
@@ -40,7 +41,8 @@ pub(super) fn validate(rule: &Value, path: &FieldPath) -> FieldErrors {
     for (index, subject) in subjects.iter().enumerate() {
         errors.extend(validate_subject(subject, &subjects_path.index(index)));
     }
-    let (resource, other) = (list_at(rule, "resourceRules"), list_at(rule, "nonResourceRules"));
+    let resource = list_at(rule, "resourceRules");
+    let other = list_at(rule, "nonResourceRules");
     if resource.is_empty() && other.is_empty() {
         let text = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(field::required(path, text));
@@ -88,7 +90,8 @@ fn validate_subject(subject: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn validate_named(named: &Value, kind: &str, path: &FieldPath) -> FieldErrors {
-    let (name, name_path) = (str_at(named, "name"), path.child("name"));
+    let name = str_at(named, "name");
+    let name_path = path.child("name");
     let mut errors = FieldErrors::new();
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
@@ -99,7 +102,8 @@ fn validate_named(named: &Value, kind: &str, path: &FieldPath) -> FieldErrors {
     if !name.is_empty() && name != "*" {
         errors.extend(field::invalid_each(&name_path, name, subdomain_rule(name, false)));
     }
-    let (namespace, path) = (str_at(named, "namespace"), path.child("namespace"));
+    let namespace = str_at(named, "namespace");
+    let path = path.child("namespace");
     if namespace.is_empty() {
         errors.push(field::required(
             &path,
@@ -125,7 +129,8 @@ struct WildcardList {
 impl WildcardList {
     /// Validates the list as a whole.
     fn validate(&self, rule: &Value, path: &FieldPath) -> Option<FieldError> {
-        let (list, path) = (strings_at(rule, self.name), path.child(self.name));
+        let list = strings_at(rule, self.name);
+        let path = path.child(self.name);
         if list.is_empty() {
             return Some(field::required(&path, self.empty));
         }

@@ -192,7 +192,8 @@ fn secret_name(name: &str) -> Vec<String> {
 
 fn validate_spec(obj: &Value, leniency: IngressValidationOptions) -> FieldErrors {
     let path = FieldPath::new("spec");
-    let (rules, backend) = (list_at(obj, "spec.rules"), at(obj, "spec.defaultBackend"));
+    let rules = list_at(obj, "spec.rules");
+    let backend = at(obj, "spec.defaultBackend");
     let mut errors = FieldErrors::new();
     if rules.is_empty() && backend.is_none() {
         let rules = at(obj, "spec.rules");
@@ -266,7 +267,8 @@ fn validate_http_path(entry: &Value, path: &FieldPath) -> FieldErrors {
     let Some(path_type) = at(entry, "pathType").and_then(Value::as_str) else {
         return field::required(&path.child("pathType"), "pathType must be specified").into();
     };
-    let (text, text_path) = (str_at(entry, "path"), path.child("path"));
+    let text = str_at(entry, "path");
+    let text_path = path.child("path");
     let mut errors = match path_type {
         "Exact" | "Prefix" => validate_segments(text, &text_path),
         "ImplementationSpecific" if text.is_empty() || text.starts_with('/') => FieldErrors::new(),
@@ -331,7 +333,8 @@ pub(super) fn validate_segment(value: &str, path: &FieldPath) -> FieldErrors {
 }
 
 fn validate_service(service: &Value, path: &FieldPath) -> FieldErrors {
-    let (name, service_path) = (str_at(service, "name"), path.child("service"));
+    let name = str_at(service, "name");
+    let service_path = path.child("service");
     let name_path = service_path.child("name");
     let mut errors = FieldErrors::new();
     if name.is_empty() {
@@ -339,10 +342,8 @@ fn validate_service(service: &Value, path: &FieldPath) -> FieldErrors {
     } else {
         errors.extend(field::invalid_each(&name_path, name, dns_label(name)));
     }
-    let (port, number) = (
-        str_at(service, "port.name"),
-        int_at(service, "port.number").unwrap_or(0),
-    );
+    let port = str_at(service, "port.name");
+    let number = int_at(service, "port.number").unwrap_or(0);
     let port_path = service_path.child("port");
     match (port.is_empty(), number) {
         (true, 0) => errors.push(field::required(path, "port name or number is required")),
@@ -388,7 +389,8 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
     for (index, ingress) in list_at(new, INGRESS).iter().enumerate() {
         let path = FieldPath::new(INGRESS);
         let path = path.index(index);
-        let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));
+        let ip = str_at(ingress, "ip");
+        let hostname = str_at(ingress, "hostname");
         if !ip.is_empty() {
             errors.extend(validate_legacy_ip(
                 &path.child("ip"),

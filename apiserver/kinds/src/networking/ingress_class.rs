@@ -46,7 +46,8 @@ impl Strategy for IngressClassStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        let (controller, path) = (str_at(obj, "spec.controller"), FieldPath::new("spec.controller"));
+        let controller = str_at(obj, "spec.controller");
+        let path = FieldPath::new("spec.controller");
         if controller.len() > CONTROLLER_BYTES_MAX {
             errors.push(field::too_long(&path, CONTROLLER_BYTES_MAX));
         }
@@ -102,7 +103,8 @@ fn parameters_cell(obj: &Value) -> String {
 
 fn validate_parameters(parameters: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_reference(parameters, path);
-    let (scope, namespace_path) = (path.child("scope"), path.child("namespace"));
+    let scope = path.child("scope");
+    let namespace_path = path.child("namespace");
     let namespace = at(parameters, "namespace").and_then(Value::as_str);
     match (at(parameters, "scope").and_then(Value::as_str), namespace) {
         (None, _) => errors.push(field::required(&scope, "")),

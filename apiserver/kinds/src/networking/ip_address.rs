@@ -74,7 +74,8 @@ fn validate_parent(obj: &Value) -> FieldErrors {
         return field::required(&path, "").into();
     };
     let optional = |name: &str, rule: &dyn Fn(&str) -> Vec<String>| {
-        let (value, path) = (str_at(parent, name), path.child(name));
+        let value = str_at(parent, name);
+        let path = path.child(name);
         let texts = if value.is_empty() { Vec::new() } else { rule(value) };
         field::invalid_each(&path, value, texts)
     };

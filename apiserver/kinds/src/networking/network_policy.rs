@@ -202,7 +202,8 @@ fn validate_port(entry: &Value, path: &FieldPath) -> FieldErrors {
     {
         errors.push(field::not_supported(&path.child("protocol"), protocol, PROTOCOLS));
     }
-    let (port_path, end_path) = (path.child("port"), path.child("endPort"));
+    let port_path = path.child("port");
+    let end_path = path.child("endPort");
     let end = int_at(entry, "endPort");
     match at(entry, "port") {
         None => errors.extend(end.map(|end| {
@@ -263,7 +264,8 @@ fn validate_peer(peer: &Value, options: &PolicyValidationOptions<'_>, path: &Fie
 }
 
 fn validate_block(block: &Value, stored: &BTreeSet<&str>, path: &FieldPath) -> FieldErrors {
-    let (cidr, cidr_path) = (str_at(block, "cidr"), path.child("cidr"));
+    let cidr = str_at(block, "cidr");
+    let cidr_path = path.child("cidr");
     if cidr.is_empty() {
         return field::required(&cidr_path, "").into();
     }

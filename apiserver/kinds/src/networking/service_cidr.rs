@@ -117,7 +117,8 @@ fn validate_cidrs(obj: &Value) -> FieldErrors {
 /// Existing ranges are immutable, but a second one can be added.
 fn validate_change(new: &Value, old: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.cidrs");
-    let (after, before) = (strings_at(new, "spec.cidrs"), strings_at(old, "spec.cidrs"));
+    let after = strings_at(new, "spec.cidrs");
+    let before = strings_at(old, "spec.cidrs");
     let changed = |(index, (after, before)): (usize, (&&str, &&str))| {
         (after != before).then(|| field::invalid(&path.index(index), *after, IMMUTABLE))
     };

@@ -38,7 +38,8 @@ impl Strategy for RuntimeClassStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        let (handler, path) = (str_at(obj, "handler"), FieldPath::new("handler"));
+        let handler = str_at(obj, "handler");
+        let path = FieldPath::new("handler");
         if handler.is_empty() {
             errors.push(field::required(&path, ""));
         } else {

@@ -173,10 +173,8 @@ fn host_ports(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         return None;
     }
     let ports = sorted(ports);
-    let (who, verb) = (
-        counted("container", &names),
-        if names.len() == 1 { "uses" } else { "use" },
-    );
+    let who = counted("container", &names);
+    let verb = if names.len() == 1 { "uses" } else { "use" };
     violation(
         "hostPort",
         format!(
@@ -207,11 +205,10 @@ fn hosts_of_probes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if names.is_empty() {
         return None;
     }
-    let (names, hosts) = (sorted(names), sorted(hosts));
-    let (who, verb) = (
-        counted("container", &names),
-        if names.len() == 1 { "uses" } else { "use" },
-    );
+    let names = sorted(names);
+    let hosts = sorted(hosts);
+    let who = counted("container", &names);
+    let verb = if names.len() == 1 { "uses" } else { "use" };
     violation(
         "probe or lifecycle host",
         format!("{who} {verb} {}", counted("probe or lifecycle host", &hosts)),
@@ -246,7 +243,8 @@ pub(super) fn proc_mount(subject: &CheckedPod<'_>) -> Option<SecurityViolation> 
     if names.is_empty() {
         return None;
     }
-    let (who, types) = (counted("container", &names), quoted(&sorted(types)));
+    let who = counted("container", &names);
+    let types = quoted(&sorted(types));
     violation(
         "procMount",
         format!("{who} must not set securityContext.procMount to {types}"),
@@ -282,13 +280,13 @@ fn se_linux_with_engines(subject: &CheckedPod<'_>) -> Option<SecurityViolation> 
 }
 
 fn se_linux_types(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<SecurityViolation> {
-    let (mut types, mut sets_user, mut sets_role) = (Vec::new(), false, false);
+    let mut types = Vec::new();
+    let mut sets_user = false;
+    let mut sets_role = false;
     let setters = subject.bad_setters("seLinuxOptions", |options| {
         let kind = str_at(options, "type");
-        let (user, role) = (
-            !str_at(options, "user").is_empty(),
-            !str_at(options, "role").is_empty(),
-        );
+        let user = !str_at(options, "user").is_empty();
+        let role = !str_at(options, "role").is_empty();
         let is_foreign = !allowed.contains(&kind);
         types.extend(is_foreign.then_some(kind));
         sets_user |= user;
@@ -354,7 +352,8 @@ pub(super) fn seccomp(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if setters.is_empty() {
         return None;
     }
-    let (who, types) = (setters.join(" and "), quoted(&sorted(types)));
+    let who = setters.join(" and ");
+    let types = quoted(&sorted(types));
     violation(
         "seccompProfile",
         format!("{who} must not set securityContext.seccompProfile.type to {types}"),

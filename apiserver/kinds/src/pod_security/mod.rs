@@ -111,7 +111,8 @@ pub fn reasons(violations: &[SecurityViolation]) -> String {
 /// the images and the ephemeral containers.
 pub fn is_significant(new: &Value, old: &Value) -> bool {
     let differs = |path: &str| {
-        let (new, old) = (list_at(new, path), list_at(old, path));
+        let new = list_at(new, path);
+        let old = list_at(old, path);
         new.len() != old.len()
             || new
                 .iter()

@@ -140,10 +140,8 @@ fn volumes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     };
     let sources = sorted(bad.iter().map(source).collect::<Vec<_>>());
     let names: Vec<&str> = bad.iter().map(|volume| str_at(volume, "name")).collect();
-    let (who, verb) = (
-        counted("volume", &names),
-        if names.len() == 1 { "uses" } else { "use" },
-    );
+    let who = counted("volume", &names);
+    let verb = if names.len() == 1 { "uses" } else { "use" };
     let what = plural("restricted volume type", sources.len());
     violation(
         "restricted volume types",

@@ -29,7 +29,8 @@ pub fn validate(eviction: &Value) -> FieldErrors {
 pub fn dry_run(eviction: &Value, request: &[&str]) -> Result<bool, String> {
     let inside = strings_at(eviction, "deleteOptions.dryRun");
     if !inside.is_empty() && !request.is_empty() && inside != request {
-        let (request, inside) = (request.join(" "), inside.join(" "));
+        let request = request.join(" ");
+        let inside = inside.join(" ");
         return Err(format!(
             "Non-matching dry-run options in request and content: [{request}] and [{inside}]"
         ));

@@ -149,7 +149,8 @@ pub fn check(quotas: &[Value], write: &QuotaRequest<'_>) -> Result<Vec<QuotaUpda
 /// Rejects the write if the quota has not been counted yet, or if a pod does not specify a resource that the
 /// quota counts.
 fn check_ready(quota: &Value, write: &QuotaRequest<'_>) -> Result<(), String> {
-    let (name, used) = (str_at(quota, "metadata.name"), used(quota));
+    let name = str_at(quota, "metadata.name");
+    let used = used(quota);
     let tracked: Vec<String> = hard(quota)
         .into_keys()
         .filter(|name| tracks(write.group, write.plural, name))
@@ -186,7 +187,8 @@ fn charge(
     write: &QuotaRequest<'_>,
     more: QuotaAmounts,
 ) -> Result<Option<QuotaAmounts>, String> {
-    let (hard, mut used) = (hard(quota), used(quota));
+    let hard = hard(quota);
+    let mut used = used(quota);
     let requested: QuotaAmounts = more
         .into_iter()
         .filter(|(name, _)| hard.contains_key(name))

@@ -62,10 +62,8 @@ pub(super) fn usage(pod: &Value, now: Timestamp) -> QuotaAmounts {
     if has_ended(pod, now) {
         return used;
     }
-    let (requests, limits) = (
-        requests(pod, ResizeBasis::SpecAndStatus),
-        limits(pod, ResizeBasis::SpecAndStatus),
-    );
+    let requests = requests(pod, ResizeBasis::SpecAndStatus);
+    let limits = limits(pod, ResizeBasis::SpecAndStatus);
     used.extend(names(&requests, &limits));
     used
 }
@@ -101,10 +99,8 @@ pub(super) fn check_specified(pod: &Value, tracked: &[String]) -> Result<(), Str
         .iter()
         .flat_map(|list| list_at(pod, list))
     {
-        let (requests, limits) = (
-            resources_at(container, "resources.requests"),
-            resources_at(container, "resources.limits"),
-        );
+        let requests = resources_at(container, "resources.requests");
+        let limits = resources_at(container, "resources.limits");
         let specified = names(&requests, &limits);
         let wanted = tracked
             .iter()

@@ -47,7 +47,8 @@ pub fn check_required(
     if !write.counts() || (scopes.is_empty() && parts.is_empty()) {
         return Ok(());
     }
-    let (usage, quotas) = (write.usage(write.object), quotas());
+    let usage = write.usage(write.object);
+    let quotas = quotas();
     let applying: Vec<&Value> = quotas
         .iter()
         .filter(|quota| write.falls_under(quota, write.object))

@@ -98,7 +98,8 @@ fn an_update_adds_the_difference() {
     let used = json!({"services": "1", "services.nodeports": "0", "services.loadbalancers": "0"});
     let quota = quota(hard, used);
     let check = |from: &str, to: &str, expected: &str| {
-        let (old, new) = (service(from), service(to));
+        let old = service(from);
+        let new = service(to);
         let write = QuotaRequest {
             old: Some(&old),
             ..create("", "services", &new)
@@ -181,10 +182,8 @@ fn scopes_restrict_a_quota_to_some_pods() {
 fn an_update_can_move_a_pod_into_a_scope() {
     let mut quota = quota(json!({"pods": "1"}), json!({"pods": "0"}));
     quota["spec"]["scopes"] = json!(["Terminating"]);
-    let (old, new) = (
-        pod(json!({})),
-        json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}}),
-    );
+    let old = pod(json!({}));
+    let new = json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}});
     let write = QuotaRequest {
         old: Some(&old),
         ..create("", "pods", &new)
@@ -335,10 +334,8 @@ fn a_resource_claim_counts_the_most_devices_that_it_can_get() {
 
 #[test]
 fn devices_count_once_as_extended_resources() {
-    let (named, implicit) = (
-        "requests.example.com/gpu",
-        "requests.deviceclass.resource.kubernetes.io/gpu",
-    );
+    let named = "requests.example.com/gpu";
+    let implicit = "requests.deviceclass.resource.kubernetes.io/gpu";
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
     let claim = |name: &str, count: i64, is_extended: bool| {
         let annotations = json!({"resource.kubernetes.io/extended-resource-claim": is_extended.to_string()});
@@ -478,7 +475,8 @@ fn only_what_a_write_uses_can_exceed_a_quota_and_never_by_a_negative_amount() {
 #[test]
 fn a_resize_is_charged_and_pod_level_resources_need_none_of_containers() {
     let quota = quota(json!({"cpu": "3"}), json!({"cpu": "1"}));
-    let (old, new) = (pod(json!({"cpu": "1"})), pod(json!({"cpu": "3"})));
+    let old = pod(json!({"cpu": "1"}));
+    let new = pod(json!({"cpu": "3"}));
     let resize = QuotaRequest {
         sub: Subresource::Resize,
         old: Some(&old),
@@ -576,7 +574,8 @@ fn a_required_resource_or_scope_needs_a_quota_that_covers_it() {
         Err(MissingQuota::Resources(text) | MissingQuota::Scopes(text)) => text,
     };
     let limiting = |hard: Value| quota(hard.clone(), hard);
-    let (with_cpu, without) = (pod(json!({"cpu": "1"})), pod(json!({"cpu": "0", "memory": "1"})));
+    let with_cpu = pod(json!({"cpu": "1"}));
+    let without = pod(json!({"cpu": "0", "memory": "1"}));
     let write = create("", "pods", &with_cpu);
     assert_eq!(
         refusal(&[], &write),

@@ -134,11 +134,9 @@ fn print_subject(subject: &Value) -> String {
 fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> FieldErrors {
     let mut errors = meta::validate(obj, namespaced, name_rule);
     let path = FieldPath::new("roleRef");
-    let (group, kind, name) = (
-        str_at(obj, "roleRef.apiGroup"),
-        str_at(obj, "roleRef.kind"),
-        str_at(obj, "roleRef.name"),
-    );
+    let group = str_at(obj, "roleRef.apiGroup");
+    let kind = str_at(obj, "roleRef.kind");
+    let name = str_at(obj, "roleRef.name");
     if group != GROUP {
         errors.push(field::not_supported(&path.child("apiGroup"), group, &[GROUP]));
     }
@@ -162,7 +160,8 @@ fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> FieldErrors {
 }
 
 fn validate_subject(subject: &Value, namespaced: bool, path: &FieldPath) -> FieldErrors {
-    let (name, group) = (str_at(subject, "name"), str_at(subject, "apiGroup"));
+    let name = str_at(subject, "name");
+    let group = str_at(subject, "apiGroup");
     let mut errors = FieldErrors::new();
     if name.is_empty() {
         errors.push(field::required(&path.child("name"), ""));

@@ -61,7 +61,8 @@ pub fn allocated_node(claim: &Value) -> Option<&str> {
 /// The drivers whose device statuses differ between the two claims.
 pub fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
     let key = |device: &'a Value| ["driver", "pool", "device", "shareID"].map(|name| str_at(device, name));
-    let (after, before) = (list_at(new, "status.devices"), list_at(old, "status.devices"));
+    let after = list_at(new, "status.devices");
+    let before = list_at(old, "status.devices");
     let [by_key_after, by_key_before] =
         [after, before].map(|all| all.iter().rev().map(|device| (key(device), device)).collect());
     let differs = |device: &'a Value, others: &BTreeMap<_, &'a Value>| {

@@ -149,7 +149,8 @@ fn alternative(request: &Value, path: &FieldPath) -> FieldErrors {
 
 /// Validates the fields that every request has: the device class, the selectors and the number of devices.
 fn wanted(request: &Value, path: &FieldPath) -> FieldErrors {
-    let (class, class_path) = (str_at(request, "deviceClassName"), path.child("deviceClassName"));
+    let class = str_at(request, "deviceClassName");
+    let class_path = path.child("deviceClassName");
     let mut errors = if class.is_empty() {
         FieldErrors::from(field::required(&class_path, ""))
     } else {
@@ -263,7 +264,9 @@ fn validate_toleration(toleration: &Value, path: &FieldPath) -> FieldErrors {
     if !part("key").is_empty() {
         errors.extend(validate_label_name(part("key"), &path.child("key")));
     }
-    let (value, value_path, operator_path) = (part("value"), path.child("value"), path.child("operator"));
+    let value = part("value");
+    let value_path = path.child("value");
+    let operator_path = path.child("operator");
     match part("operator") {
         "Exists" if value.is_empty() => {}
         "Exists" => {
@@ -286,11 +289,9 @@ fn validate_toleration(toleration: &Value, path: &FieldPath) -> FieldErrors {
 
 /// Validates a taint of a device.
 pub(super) fn validate_taint(taint: &Value, path: &FieldPath) -> FieldErrors {
-    let (value, effect, effect_path) = (
-        str_at(taint, "value"),
-        str_at(taint, "effect"),
-        path.child("effect"),
-    );
+    let value = str_at(taint, "value");
+    let effect = str_at(taint, "effect");
+    let effect_path = path.child("effect");
     let mut errors = validate_label_name(str_at(taint, "key"), &path.child("key"));
     if !value.is_empty() {
         errors.extend(value_errors(value, &path.child("value")));

@@ -148,7 +148,8 @@ fn allocated(obj: &Value) -> BTreeSet<DeviceId> {
 
 /// Removes the status of devices that are no longer allocated.
 fn drop_deallocated(new: &mut Value, old: &Value) {
-    let (before, after) = (allocated(old), allocated(new));
+    let before = allocated(old);
+    let after = allocated(new);
     let deallocated: BTreeSet<DeviceId> = before.difference(&after).cloned().collect();
     let devices = list_at(new, "status.devices").iter();
     let kept: Vec<Value> = devices
@@ -179,7 +180,8 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
         DeviceId::of,
     ));
 
-    let (allocation, before) = (at(new, "status.allocation"), at(old, "status.allocation"));
+    let allocation = at(new, "status.allocation");
+    let before = at(old, "status.allocation");
     if !reserved.is_empty() && allocation.is_none() {
         let text = "may not be specified when `allocated` is not set";
         errors.push(field::forbidden(&reserved_path, text));
@@ -278,7 +280,8 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &FieldPath)
             "must be an allocated device in the claim",
         ));
     }
-    let (count, conditions_path) = (list_at(device, "conditions").len(), path.child("conditions"));
+    let count = list_at(device, "conditions").len();
+    let conditions_path = path.child("conditions");
     if count > DEVICE_CONDITIONS_MAX {
         errors.push(field::too_many(&conditions_path, count, DEVICE_CONDITIONS_MAX));
     }

@@ -112,7 +112,8 @@ fn validate_spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
         );
     }
     errors.extend(validate_place(spec, &path));
-    let (devices, counters) = (list_at(spec, "devices"), list_at(spec, "sharedCounters"));
+    let devices = list_at(spec, "devices");
+    let counters = list_at(spec, "sharedCounters");
     if at(spec, "devices").is_some() && at(spec, "sharedCounters").is_some() {
         errors.push(field::invalid(
             &path,
@@ -152,10 +153,8 @@ fn has_taints_or_counters(device: &Value) -> bool {
 
 fn validate_pool(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = names::pool(str_at(spec, "pool.name"), &path.child("name"));
-    let (slices, generation) = (
-        int_at(spec, "pool.resourceSliceCount").unwrap_or(0),
-        int_at(spec, "pool.generation").unwrap_or(0),
-    );
+    let slices = int_at(spec, "pool.resourceSliceCount").unwrap_or(0);
+    let generation = int_at(spec, "pool.generation").unwrap_or(0);
     if slices <= 0 {
         let path = path.child("resourceSliceCount");
         errors.push(field::invalid(&path, slices, "must be greater than zero"));
@@ -228,7 +227,8 @@ fn validate_place(spec: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn validate_counter_set(set: &Value, path: &FieldPath) -> FieldErrors {
-    let (name, name_path) = (str_at(set, "name"), path.child("name"));
+    let name = str_at(set, "name");
+    let name_path = path.child("name");
     let mut errors = if name.is_empty() {
         FieldErrors::from(field::required(&name_path, ""))
     } else {

@@ -21,7 +21,8 @@ pub(super) fn validate(capacity: &Value, is_shared: bool, path: &FieldPath) -> F
         return field::forbidden(&path, "allowMultipleAllocations must be true").into();
     }
     let whole = quantity(capacity, "value").unwrap_or(Quantity::ZERO);
-    let (options, range) = (list_at(policy, "validValues"), at(policy, "validRange"));
+    let options = list_at(policy, "validValues");
+    let range = at(policy, "validRange");
     let default = quantity(policy, "default");
     let required = |name: &str| {
         FieldErrors::from(field::required(
@@ -85,7 +86,8 @@ fn validate_options(
 }
 
 fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &FieldPath) -> FieldErrors {
-    let (min_path, max_path) = (path.child("min"), path.child("max"));
+    let min_path = path.child("min");
+    let max_path = path.child("max");
     let Some(min) = quantity(range, "min") else {
         return field::required(&min_path, "required when validRange is defined").into();
     };

@@ -65,7 +65,8 @@ pub(super) fn validate(
     path: &FieldPath,
 ) -> FieldErrors {
     let mut errors = names::label(str_at(device, "name"), &path.child("name"));
-    let (attributes, capacities) = (map_at(device, "attributes"), map_at(device, "capacity"));
+    let attributes = map_at(device, "attributes");
+    let capacities = map_at(device, "capacity");
     let total = attributes.map_or(0, Map::len) + capacities.map_or(0, Map::len);
     if total > ATTRIBUTES_AND_CAPACITIES_MAX {
         let text = format!(
@@ -115,7 +116,8 @@ pub(super) fn validate(
 }
 
 fn consumption(item: &Value, path: &FieldPath) -> FieldErrors {
-    let (set, set_path) = (str_at(item, "counterSet"), path.child("counterSet"));
+    let set = str_at(item, "counterSet");
+    let set_path = path.child("counterSet");
     let mut errors = if set.is_empty() {
         FieldErrors::from(field::required(&set_path, ""))
     } else {
@@ -253,7 +255,8 @@ fn place(device: &Value, per_device: bool, path: &FieldPath) -> FieldErrors {
 pub(super) fn binding_conditions(owner: &Value, path: &FieldPath) -> FieldErrors {
     const WANTED: &str = "bindingConditions";
     const FAILED: &str = "bindingFailureConditions";
-    let (wanted, failed) = (strings_at(owner, WANTED), strings_at(owner, FAILED));
+    let wanted = strings_at(owner, WANTED);
+    let failed = strings_at(owner, FAILED);
     let rule = |name: &&str, path: &FieldPath| validate_label_name(name, path);
     let mut errors = items::list(&wanted, BINDING_CONDITIONS_MAX, &path.child(WANTED), rule);
     errors.extend(items::list(
@@ -296,7 +299,8 @@ pub(super) fn binding_conditions(owner: &Value, path: &FieldPath) -> FieldErrors
 
 /// Validates a map of counters, which must not be empty.
 pub(super) fn counters(owner: &Value, max: usize, path: &FieldPath) -> FieldErrors {
-    let (counters, path) = (map_at(owner, "counters"), path.child("counters"));
+    let counters = map_at(owner, "counters");
+    let path = path.child("counters");
     if counters.is_none_or(Map::is_empty) {
         return field::required(&path, "").into();
     }

@@ -66,10 +66,8 @@ impl Strategy for TaintRuleStrategy {
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
-            let (path, count) = (
-                FieldPath::new("status.conditions"),
-                list_at(new, "status.conditions").len(),
-            );
+            let path = FieldPath::new("status.conditions");
+            let count = list_at(new, "status.conditions").len();
             errors.extend(conditions::validate(&new["status"], &path));
             errors.extend((count > CONDITIONS_MAX).then(|| field::too_many(&path, count, CONDITIONS_MAX)));
         } else {
@@ -102,7 +100,8 @@ impl Strategy for TaintRuleStrategy {
 }
 
 fn spec_errors(spec: &Value) -> FieldErrors {
-    let (path, mut errors) = (FieldPath::new("spec.deviceSelector"), FieldErrors::new());
+    let path = FieldPath::new("spec.deviceSelector");
+    let mut errors = FieldErrors::new();
     let mut check = |name: &str, rule: fn(&str, &FieldPath) -> FieldErrors| {
         if let Some(value) = spec["deviceSelector"][name].as_str() {
             errors.extend(rule(value, &path.child(name)));

@@ -62,7 +62,8 @@ fn disabled_fields_are_dropped_unless_they_are_stored() {
     );
     assert_eq!(new["spec"]["devices"][0]["attributes"], json!({"l": {}}));
 
-    let (mut new, old) = (slice(device.clone()), slice(device.clone()));
+    let mut new = slice(device.clone());
+    let old = slice(device.clone());
     write::prepare_update(
         strategy("resourceslices"),
         crate::FeatureGates::default(),
@@ -86,7 +87,8 @@ fn allocation(device: &str) -> Value {
 
 /// Updates the status of a claim, and returns the resulting status and the errors.
 fn change(before: Value, after: Value) -> (Value, String) {
-    let (old, mut new) = (claim(before), claim(after));
+    let old = claim(before);
+    let mut new = claim(after);
     let strategy = strategy("resourceclaims");
     write::prepare_update(
         strategy,

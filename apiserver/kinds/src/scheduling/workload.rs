@@ -79,7 +79,8 @@ fn templates(all: &[Value]) -> FieldErrors {
             .iter()
             .any(|earlier| earlier["name"] == template["name"])
         {
-            let (name, policy) = (&template["name"], &template["schedulingPolicy"]);
+            let name = &template["name"];
+            let policy = &template["schedulingPolicy"];
             let text =
                 format!(r#"{{"name":{name},"schedulingPolicy":{policy},"schedulingConstraints":null}}"#);
             errors.push(field::duplicate(&path, field::BadValue::Printed(text)));

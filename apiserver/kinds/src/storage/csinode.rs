@@ -79,7 +79,8 @@ impl Strategy for CsiNodeStrategy {
 }
 
 fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &FieldPath) -> FieldErrors {
-    let (name, node) = (str_at(driver, "name"), str_at(driver, "nodeID"));
+    let name = str_at(driver, "name");
+    let node = str_at(driver, "nodeID");
     let mut errors = driver_name(name, &path.child("name"));
     let node_path = path.child("nodeID");
     if node.is_empty() {
@@ -124,7 +125,8 @@ fn topology_keys(driver: &Value, path: &FieldPath) -> FieldErrors {
 
 /// Rejects changes of a driver, except for the number of volumes that the node supports.
 fn fixed_driver(now: &Value, before: &Value) -> Option<FieldError> {
-    let (mut now, mut before) = (now.clone(), before.clone());
+    let mut now = now.clone();
+    let mut before = before.clone();
     for driver in [&mut now, &mut before] {
         remove(driver, "allocatable");
     }

@@ -43,7 +43,8 @@ impl Strategy for StorageMigrationStrategy {
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let check = |path: &str, rule: fn(&str) -> Vec<String>| {
-            let (text, faults) = (str_at(obj, path), rule(str_at(obj, path)));
+            let text = str_at(obj, path);
+            let faults = rule(str_at(obj, path));
             (!text.is_empty() && !faults.is_empty())
                 .then(|| field::invalid(&FieldPath::new(path), text, faults.join(",")))
         };
@@ -96,10 +97,8 @@ impl Strategy for StorageMigrationStrategy {
 
 /// The resource of a migration, as `plural.group`.
 pub fn resource_of(obj: &Value) -> String {
-    let (plural, group) = (
-        str_at(obj, "spec.resource.resource"),
-        str_at(obj, "spec.resource.group"),
-    );
+    let plural = str_at(obj, "spec.resource.resource");
+    let group = str_at(obj, "spec.resource.group");
     if group.is_empty() {
         plural.to_owned()
     } else {
@@ -116,7 +115,9 @@ pub fn is(obj: &Value, condition: &str) -> bool {
 
 fn validate_status(new: &Value, old: &Value) -> FieldErrors {
     const VERSION: &str = "status.resourceVersion";
-    let (version, before, mut errors) = (str_at(new, VERSION), str_at(old, VERSION), FieldErrors::new());
+    let version = str_at(new, VERSION);
+    let before = str_at(old, VERSION);
+    let mut errors = FieldErrors::new();
     if version.starts_with('0') || !version.bytes().all(|byte| byte.is_ascii_digit()) {
         let text = format!("resource version is not well formed: {version}");
         errors.push(field::invalid(&FieldPath::new(VERSION), version, text));

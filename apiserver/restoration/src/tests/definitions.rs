@@ -152,7 +152,8 @@ fn a_restore_stores_no_version_that_an_administrator_may_remove() {
 
 #[test]
 fn a_definition_keeps_the_versions_of_present_objects() {
-    let (present, refusal) = (widget("v1", json!({})), "refused: …had no version v1");
+    let present = widget("v1", json!({}));
+    let refusal = "refused: …had no version v1";
     run(
         RestoreMode::Revert,
         DEFINITION,
@@ -175,10 +176,8 @@ fn a_definition_keeps_the_versions_of_present_objects() {
 #[test]
 fn the_garbage_collector_leaves_what_comes_back() {
     let then = [owned(plain("configmaps/c c"), "example.com/v0 Widget w w")];
-    let (owner, lost) = (
-        widget("v1", json!({})),
-        "! configmaps/c comes back without its owners…Widget w",
-    );
+    let owner = widget("v1", json!({}));
+    let lost = "! configmaps/c comes back without its owners…Widget w";
     let gone = [
         vec![],
         vec![definition("v1", "v1")],

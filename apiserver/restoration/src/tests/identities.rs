@@ -15,7 +15,8 @@ fn system(head: &str, tree: Value) -> Stored {
 
 #[test]
 fn the_token_of_a_secret_stays_revoked() {
-    let (account, name) = (plain("serviceaccounts/robot a"), "secrets/robot");
+    let account = plain("serviceaccounts/robot a");
+    let name = "secrets/robot";
     let then = [account.clone(), token("s", "a", "leaked")];
     for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         let outcome = run(way, name, &then, std::slice::from_ref(&account))
@@ -24,10 +25,8 @@ fn the_token_of_a_secret_stays_revoked() {
         assert!(outcome.written[&key(name)]["metadata"]["annotations"]["kontiki.local/token-id"].is_string());
         run(way, name, &then, &[]).is(&["refused: …a token of serviceaccounts/robot, which is gone"]);
     }
-    let (now, kept) = (
-        [plain("serviceaccounts/robot b"), token("t", "b", "fresh")],
-        "! secrets/robot keeps its present token",
-    );
+    let now = [plain("serviceaccounts/robot b"), token("t", "b", "fresh")];
+    let kept = "! secrets/robot keeps its present token";
     run(RestoreMode::Restore, "*", &then, &now).is(&[kept]);
     run(RestoreMode::Revert, name, &then, &now)
         .is(&["~ secrets/robot", "! secrets/robot gets the content", kept])
@@ -119,10 +118,8 @@ fn permissions_that_return_and_restrictions_that_go_are_announced() {
             json!({"rules": [{"verbs": verbs, "resources": ["secrets"]}]}),
         )
     };
-    let (wide, narrow) = (
-        [binding(&["ann", "bob"]), role(&["get", "delete"])],
-        [binding(&["ann"]), role(&["get"])],
-    );
+    let wide = [binding(&["ann", "bob"]), role(&["get", "delete"])];
+    let narrow = [binding(&["ann"]), role(&["get"])];
     let gains = [
         "! rolebindings/b grants the Role r to User bob again",
         "! roles/r grants get,delete on secrets again",
@@ -151,10 +148,8 @@ fn permissions_that_return_and_restrictions_that_go_are_announced() {
 #[test]
 fn evidence_stays() {
     let event = |name: &str, count: u8| object(&format!("events/{name} {name}"), json!({"count": count}));
-    let (then, now) = (
-        [event("expired", 1), event("repeated", 1)],
-        [event("repeated", 2), event("outage", 1), plain("leases/l l")],
-    );
+    let then = [event("expired", 1), event("repeated", 1)];
+    let now = [event("repeated", 2), event("outage", 1), plain("leases/l l")];
     run(RestoreMode::Restore, "*", &then, &now).is(&["= leases/l"]);
     run(RestoreMode::Restore, "events/expired", &then, &now).is(&["+ events/expired"]);
     let record = object(

@@ -64,10 +64,8 @@ fn the_last_run_of_a_cron_job_does_not_go_back() {
 #[test]
 fn a_pod_begins_anew_or_is_left_to_its_controller() {
     let pod = |phase: &str| {
-        let (spec, managers) = (
-            json!({"nodeName": "n", "restartPolicy": "Never"}),
-            json!([{"fieldsV1": {}}]),
-        );
+        let spec = json!({"nodeName": "n", "restartPolicy": "Never"});
+        let managers = json!([{"fieldsV1": {}}]);
         object(
             "pods/p p",
             json!({"metadata": {"managedFields": managers}, "spec": spec, "status": {"phase": phase, "podIP": "10.0.0.1"}}),
@@ -288,7 +286,8 @@ fn retained_claims_are_not_deleted() {
         let spec = json!({"replicas": replicas, "volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": policy});
         [object(&format!("statefulsets/db {uid}"), json!({"spec": spec}))]
     };
-    let (name, kept) = ("statefulsets/db", "! statefulsets/db …the policy Retain is kept");
+    let name = "statefulsets/db";
+    let kept = "! statefulsets/db …the policy Retain is kept";
     let retain = json!({"whenScaled": "Retain", "whenDeleted": "Retain"});
     for way in WAYS {
         run(way, name, &set("a", 1, "Delete"), &set("a", 3, "Retain"))
@@ -320,10 +319,8 @@ fn a_set_that_adopts_pods_spares_their_claims_and_replaces_them() {
             json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}),
         )]
     };
-    let (set, daemon) = (
-        [object("statefulsets/db s", json!({"spec": spec}))],
-        [plain("daemonsets/d d")],
-    );
+    let set = [object("statefulsets/db s", json!({"spec": spec}))];
+    let daemon = [plain("daemonsets/d d")];
     let left = [object(
         "pods/d-a p",
         json!({"metadata": {"labels": {"pod-template-generation": "1"}}}),

@@ -77,7 +77,9 @@ impl OpenStruct<'_> {
 impl ObjectAssembler {
     /// Starts a pass over an input of this length.
     pub(crate) fn new(defaults: DefaultsMode, bytes: usize) -> Option<Self> {
-        let (values, members, empties) = (Vec::new(), Vec::new(), EmptyCollections::default());
+        let values = Vec::new();
+        let members = Vec::new();
+        let empties = EmptyCollections::default();
         (bytes <= BYTES_MAX).then_some(Self {
             defaults,
             values,
@@ -124,7 +126,8 @@ impl ObjectAssembler {
         if self.values.capacity() == 0 {
             self.values.reserve(VALUES);
         }
-        let (first_value, first_empty) = (self.values.len(), self.empties.len());
+        let first_value = self.values.len();
+        let first_empty = self.empties.len();
         Some(OpenStruct {
             inner,
             seen: 0,
@@ -207,7 +210,8 @@ impl ObjectAssembler {
         } else {
             inner.fields.len().div_ceil(3)
         };
-        let (spare, mut rest) = (room.min(inner.fields.len() - values.len()), open.kept);
+        let spare = room.min(inner.fields.len() - values.len());
+        let mut rest = open.kept;
         let members = (0..values.len()).map(|_| {
             let position = rest.trailing_zeros() as usize;
             rest &= rest - 1;

@@ -443,10 +443,8 @@ fn examples_of_every_kind_are_not_changed() {
 /// received another value than the one they had sent.
 #[test]
 fn a_double_with_17_digits_is_exact_in_json_and_protobuf() {
-    let (text, double) = (
-        "233270368542233270368549551",
-        233_270_368_542_233_270_368_549_551_f64,
-    );
+    let text = "233270368542233270368549551";
+    let double = 233_270_368_542_233_270_368_549_551_f64;
     let (tree, _) = json(text.as_bytes()).expect("a number");
     assert_eq!(tree.as_f64(), Some(double), "as the request decoder reads it");
     let stored = serde_json::to_vec(&tree).expect("a number");

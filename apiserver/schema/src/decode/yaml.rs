@@ -161,7 +161,8 @@ impl<'a> YamlReader<'a> {
             let key = key_text(key)?;
             self.document.key(&key, object.len()).map_err(too_large)?;
             if object.contains_key(&key) {
-                let (line, key) = (span.start.line(), budget::abridged(&key, PATH_BYTES_MAX));
+                let line = span.start.line();
+                let key = budget::abridged(&key, PATH_BYTES_MAX);
                 self.duplicates
                     .report(|| format!("  line {line}: key {} already set in map", crate::go::quote(&key)));
             }

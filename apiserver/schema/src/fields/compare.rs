@@ -165,8 +165,10 @@ fn objects(
     new: &JsonObject,
     reset: SetLevel<'_>,
 ) {
-    let (mut olds, mut news) = (old.members(), new.members());
-    let (mut before, mut after) = (olds.next(), news.next());
+    let mut olds = old.members();
+    let mut news = new.members();
+    let mut before = olds.next();
+    let mut after = news.next();
     loop {
         let (key, order) = match (before, after) {
             (None, None) => return,
@@ -186,8 +188,10 @@ fn objects(
         } else {
             None
         };
-        let (old, new) = (old.map(|(_, value)| value), new.map(|(_, value)| value));
-        let (first, reset) = (set.open(), reset.field(key));
+        let old = old.map(|(_, value)| value);
+        let new = new.map(|(_, value)| value);
+        let first = set.open();
+        let reset = reset.field(key);
         if reset.is_member() || old == new {
             continue;
         }
@@ -208,14 +212,14 @@ type NamedItems<'a> = &'a [(&'a str, &'a Tree)];
 /// Compares the items by their identity. Items without an identity are left out.
 fn lists(set: &mut FieldSetBuilder, list: &ListSchema, old: &[Tree], new: &[Tree], reset: SetLevel<'_>) {
     debug_assert!(list.kind != ListKind::Atomic, "an atomic list is a leaf");
-    let (mut old_text, mut new_text) = (String::new(), String::new());
-    let (mut old, mut new) = (
-        element::named(list, old, &mut old_text),
-        element::named(list, new, &mut new_text),
-    );
+    let mut old_text = String::new();
+    let mut new_text = String::new();
+    let mut old = element::named(list, old, &mut old_text);
+    let mut new = element::named(list, new, &mut new_text);
     element::sort(&mut old);
     element::sort(&mut new);
-    let (mut old, mut new) = (&old[..], &new[..]);
+    let mut old = &old[..];
+    let mut new = &new[..];
     while let Some(name) = old
         .first()
         .into_iter()
@@ -227,7 +231,8 @@ fn lists(set: &mut FieldSetBuilder, list: &ListSchema, old: &[Tree], new: &[Tree
         let (before, after);
         (before, old) = old.split_at(count(old));
         (after, new) = new.split_at(count(new));
-        let (first, reset) = (set.open(), reset.get(name));
+        let first = set.open();
+        let reset = reset.get(name);
         if !reset.is_member() && before != after {
             let marks = item(set, list, before, after, reset.below);
             set.close(first, marks, name);
@@ -244,10 +249,8 @@ fn item(
     reset: SetLevel<'_>,
 ) -> PathMarks {
     let mut single = |old, new| differ(set, &list.item, old, new, None, reset);
-    let (before, after) = (
-        old.first().map(|(_, item)| *item),
-        new.first().map(|(_, item)| *item),
-    );
+    let before = old.first().map(|(_, item)| *item);
+    let after = new.first().map(|(_, item)| *item);
     match (old.len() > 1, new.len() > 1) {
         (false, false) => single(before, after),
         (true, true) => MODIFIED,
@@ -298,7 +301,8 @@ mod tests {
 
     #[test]
     fn a_map_without_a_schema_takes_its_keys_along_when_the_type_changes() {
-        let [map, scalar] = [json!({"a": {"b": 1}}), json!({"a": 1})];
+        let map = json!({"a": {"b": 1}});
+        let scalar = json!({"a": 1});
         let [own, below] = [
             FieldSet::of_fields(&[&["a"]]),
             FieldSet::of_fields(&[&["a", "b"]]),

@@ -116,7 +116,8 @@ fn write_text(text: &str, out: &mut String) {
 #[inline]
 fn is_plain(byte: u8) -> bool {
     const PLAIN: [bool; 256] = {
-        let (mut table, mut byte) = ([false; 256], b' ');
+        let mut table = [false; 256];
+        let mut byte = b' ';
         while byte <= b'~' {
             table[byte as usize] = !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&');
             byte += 1;

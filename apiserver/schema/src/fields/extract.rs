@@ -26,7 +26,8 @@ fn below(set: &mut FieldSetBuilder, schema: &Schema, tree: &Tree, atomic: Option
     match (&schema.shape, tree) {
         (SchemaShape::Struct(inner), Tree::Object(object)) if !atomic.unwrap_or(inner.atomic) => {
             for (key, value) in object {
-                let (first, reset) = (set.open(), reset.field(key));
+                let first = set.open();
+                let reset = reset.field(key);
                 if reset.is_member() {
                     continue;
                 }
@@ -58,7 +59,8 @@ fn below(set: &mut FieldSetBuilder, schema: &Schema, tree: &Tree, atomic: Option
 /// Adds the keys of a map whose values have this schema.
 fn keys(set: &mut FieldSetBuilder, schema: &Schema, object: &JsonObject, reset: SetLevel<'_>) {
     for (key, value) in object {
-        let (first, reset) = (set.open(), reset.field(key));
+        let first = set.open();
+        let reset = reset.field(key);
         if !reset.is_member() {
             below(set, schema, value, None, reset.below);
             set.close_field(first, MEMBER, key);
@@ -85,7 +87,8 @@ fn list_items(set: &mut FieldSetBuilder, list: &ListSchema, items: &[Tree], rese
     element::sort(&mut items);
     for same in items.chunk_by(|a, b| a.0 == b.0) {
         let (name, item) = same[0];
-        let (first, reset) = (set.open(), reset.get(name));
+        let first = set.open();
+        let reset = reset.get(name);
         if reset.is_member() {
             continue;
         }

@@ -249,7 +249,8 @@ fn cap(records: &mut Vec<ManagerRecord<'_>>) {
     });
     let updates = records.len() - count..records.len();
     // By version: the place of the entry for merged managers, and that of the oldest manager.
-    let (mut buckets, mut oldest) = (BTreeMap::new(), BTreeMap::new());
+    let mut buckets = BTreeMap::new();
+    let mut oldest = BTreeMap::new();
     for index in updates.clone().filter(|index| is_bucket(records[*index].head())) {
         buckets.entry(records[index].head().api_version).or_insert(index);
     }

@@ -246,7 +246,8 @@ impl<'a> ManagerRecord<'a> {
             mut subresource,
             mut time,
         ] = [None; 6];
-        let (mut encoded, mut is_canonical) = (None, true);
+        let mut encoded = None;
+        let mut is_canonical = true;
         for (key, value) in entry.as_object().into_iter().flatten() {
             let text = value.as_str();
             match key.as_str() {
@@ -282,7 +283,8 @@ impl<'a> ManagerRecord<'a> {
                 ));
             }
         }
-        let (name, subresource) = (name.unwrap_or_default(), subresource.unwrap_or_default());
+        let name = name.unwrap_or_default();
+        let subresource = subresource.unwrap_or_default();
         let head = ManagerHeader {
             name,
             operation,
@@ -305,7 +307,8 @@ impl<'a> ManagerRecord<'a> {
 
     pub(super) fn set_head(&mut self, head: ManagerHeader<'a>) {
         if head != self.head {
-            (self.head, self.entry) = (head, None);
+            self.head = head;
+            self.entry = None;
         }
     }
 
@@ -331,7 +334,9 @@ impl<'a> ManagerRecord<'a> {
     }
 
     pub(super) fn set_fields(&mut self, fields: FieldSet) {
-        (self.entry, self.encoded, self.set) = (None, None, Some(fields));
+        self.entry = None;
+        self.encoded = None;
+        self.set = Some(fields);
     }
 
     /// Sets the fields to the text of a canonical `fieldsV1`.
@@ -342,7 +347,8 @@ impl<'a> ManagerRecord<'a> {
             .and_then(|encoded| encoded.as_object()?.text())
             != Some(&text[..])
         {
-            (self.entry, self.set) = (None, None);
+            self.entry = None;
+            self.set = None;
             self.encoded = Some(Tree::Object(JsonObject::from_printed(text.into())));
         }
     }

@@ -633,7 +633,8 @@ mod tests {
         #[test]
         fn operations_agree_with_sets_of_paths(a in any_set(), b in any_set()) {
             let paths = |set: &FieldSet| set.paths().into_iter().collect::<std::collections::BTreeSet<_>>();
-            let (pa, pb) = (paths(&a), paths(&b));
+            let pa = paths(&a);
+            let pb = paths(&b);
             prop_assert_eq!(paths(&a.union(&b)), pa.union(&pb).cloned().collect());
             prop_assert_eq!(paths(&a.intersection(&b)), pa.intersection(&pb).cloned().collect());
             prop_assert_eq!(paths(&a.difference(&b)), pa.difference(&pb).cloned().collect());

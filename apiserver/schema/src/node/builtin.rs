@@ -302,7 +302,8 @@ fn go_of(ty: &str) -> String {
         "number:double" => "float64".to_owned(),
         _ if ty.starts_with("io.") => {
             let mut parts = ty.rsplitn(3, '.');
-            let (name, package) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
+            let name = parts.next().unwrap_or("");
+            let package = parts.next().unwrap_or("");
             format!("{package}.{name}")
         }
         _ => ty.to_owned(),

@@ -39,7 +39,10 @@ impl NameIndex {
 
 #[inline]
 fn hash(name: &[u8]) -> usize {
-    let (Some(first), Some(last)) = (name.first(), name.last()) else {
+    let Some(first) = name.first() else {
+        return 0;
+    };
+    let Some(last) = name.last() else {
         return 0;
     };
     name.len() * 17 + usize::from(*first) * 5 + usize::from(*last)

@@ -81,11 +81,14 @@ fn parts<'a>(
     resources: impl Iterator<Item = CustomResource<'a>>,
     convert: fn(&Tree) -> Tree,
 ) -> (JsonObject, JsonObject) {
-    let (mut all_paths, mut own, mut wanted) = (JsonObject::new(), JsonObject::new(), Vec::new());
+    let mut all_paths = JsonObject::new();
+    let mut own = JsonObject::new();
+    let mut wanted = Vec::new();
     for resource in resources {
         let reversed: Vec<&str> = resource.group.split('.').rev().collect();
         let name = |kind: &str| format!("{}.{}.{kind}", reversed.join("."), resource.version);
-        let (one, list) = (name(resource.kind), name(resource.list_kind));
+        let one = name(resource.kind);
+        let list = name(resource.list_kind);
         paths(&resource, &one, &list, &mut all_paths, &mut wanted);
         let mut schema = convert(&resource.schema);
         schema["x-kubernetes-group-version-kind"] = gvk(&resource, resource.kind);

@@ -143,7 +143,8 @@ impl DocumentedResource<'_> {
 
     /// The paths below the group version, with the operations that they have if the verbs allow them.
     fn routes(&self) -> Vec<(String, Vec<ApiOperation>)> {
-        let (plural, subresource) = (self.plural, self.subresource);
+        let plural = self.plural;
+        let subresource = self.subresource;
         let collection = if self.is_namespaced {
             format!("namespaces/{{namespace}}/{plural}")
         } else {
@@ -266,7 +267,8 @@ impl DocumentedResource<'_> {
     }
 
     fn responses(&self, operation: ApiOperation, wanted: &mut Vec<String>) -> Tree {
-        let (status, event) = (format!("{META}.Status"), format!("{META}.WatchEvent"));
+        let status = format!("{META}.Status");
+        let event = format!("{META}.WatchEvent");
         let is_returned = || {
             RETURNED_WHEN_DELETED
                 .split(' ')
@@ -287,7 +289,8 @@ impl DocumentedResource<'_> {
             Connect(_) => &["*/*"],
             _ => &MEDIA_TYPES[1..4],
         };
-        let (created, accepted) = (("201", "Created"), ("202", "Accepted"));
+        let created = ("201", "Created");
+        let accepted = ("202", "Accepted");
         let further: &[(&str, &str)] = match operation {
             Create => &[created, accepted],
             Update => &[created],
@@ -316,11 +319,9 @@ impl DocumentedResource<'_> {
         };
         let list = if operation == WatchList { "List" } else { "" };
         let with_path = if path.ends_with("{path}") { "WithPath" } else { "" };
-        let (word, kind, subresource) = (
-            operation.words()[1],
-            self.kind,
-            identifier(self.subresource, true),
-        );
+        let word = operation.words()[1];
+        let kind = self.kind;
+        let subresource = identifier(self.subresource, true);
         let api = api_name(self.group, self.version);
         format!("{word}{api}{detail}{scope}{kind}{subresource}{list}{everywhere}{with_path}")
     }
@@ -506,10 +507,8 @@ mod tests {
         // Without the selectors, a generated client could only delete all objects.
         assert!(names(&all[PODS]["delete"]).starts_with("continue dryRun fieldSelector gracePeriodSeconds"));
         assert_eq!(names(&all[PODS]), "namespace pretty");
-        let (exec, log) = (
-            &all[&format!("{PODS}/{{name}}/exec")],
-            &all[&format!("{PODS}/{{name}}/log")],
-        );
+        let exec = &all[&format!("{PODS}/{{name}}/exec")];
+        let log = &all[&format!("{PODS}/{{name}}/log")];
         assert_eq!(
             names(exec),
             "command container name namespace stderr stdin stdout tty"

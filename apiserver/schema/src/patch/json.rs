@@ -74,7 +74,8 @@ impl JsonPatcher {
                 .and_then(Tree::as_str)
                 .ok_or(PatchError::Refused)
         };
-        let (path, value) = (text("path")?, operation.get("value").unwrap_or(&Tree::Null));
+        let path = text("path")?;
+        let value = operation.get("value").unwrap_or(&Tree::Null);
         let level = |path: &str| path.matches('/').count();
         match text("op")? {
             op @ ("add" | "replace") => {

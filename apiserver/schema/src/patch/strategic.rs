@@ -252,7 +252,8 @@ fn same_order(patch: &[Tree], order: &[Tree], merge_key: Option<&str>) -> MergeR
     if items.peek().is_none() {
         return Ok(());
     }
-    let (patch, order) = (go_list(patch), go_list(order));
+    let patch = go_list(patch);
+    let order = go_list(order);
     Err(PatchError::Broken(format!(
         "The order in patch list:\n{patch}\n doesn't match {SET_ELEMENT_ORDER} list:\n{order}\n"
     )))
@@ -354,7 +355,8 @@ fn merge_objects(
     let mut added = ItemPositions::of([], Some(merge_key));
     let mut merged = Vec::with_capacity(original.len() + patch.len());
     merged.extend(original.into_iter().cloned());
-    let (mut patched, mut again) = (vec![false; merged.len()], TreeBudget::new(MERGED_AGAIN));
+    let mut patched = vec![false; merged.len()];
+    let mut again = TreeBudget::new(MERGED_AGAIN);
     for &item in &patch {
         key_of(item, merge_key)?;
         match server.at(item).or_else(|| added.at(item)) {

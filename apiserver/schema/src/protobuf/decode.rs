@@ -83,7 +83,10 @@ fn take(
     };
     match field.cardinality {
         Cardinality::Inline => {
-            let (FieldType::Message(link), WireValue::Bytes(bytes)) = (field.ty, value) else {
+            let FieldType::Message(link) = field.ty else {
+                return Err(malformed);
+            };
+            let WireValue::Bytes(bytes) = value else {
                 return Err(malformed);
             };
             let inner = link.get().ok_or(malformed)?;
@@ -169,7 +172,9 @@ fn either(
     at: &mut Nesting<'_>,
 ) -> Result<Tree, ProtobufError> {
     at.budget.spend(1, 0)?;
-    let (mut schema, mut allows, mut items) = (None, false, Vec::new());
+    let mut schema = None;
+    let mut allows = false;
+    let mut items = Vec::new();
     let mut reader = WireReader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
         match (other, number, value) {
@@ -224,7 +229,8 @@ fn entry(
     bytes: &[u8],
     at: &mut Nesting<'_>,
 ) -> Result<(String, Tree), ProtobufError> {
-    let (mut key, mut tree) = (String::new(), None);
+    let mut key = String::new();
+    let mut tree = None;
     let mut reader = WireReader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
         match (number, value) {

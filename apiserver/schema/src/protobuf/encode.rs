@@ -54,7 +54,8 @@ impl ProtobufEncoder {
     /// # Errors
     /// The text is not a JSON object. In this case, the appended bytes are not a valid message.
     pub fn encode(self, json: &[u8], out: &mut Vec<u8>) -> Result<(), ProtobufError> {
-        let (pieces, arranged) = (Vec::with_capacity(PIECES), Vec::with_capacity(json.len()));
+        let pieces = Vec::with_capacity(PIECES);
+        let arranged = Vec::with_capacity(json.len());
         let mut writer = MessageWriter {
             text: JsonCursor::new(json),
             out,

@@ -41,7 +41,8 @@ pub fn unwrap(bytes: &[u8]) -> Result<ProtobufEnvelope<'_>, ProtobufError> {
 }
 
 fn type_meta(bytes: &[u8]) -> Result<(String, String), ProtobufError> {
-    let (mut api_version, mut kind) = (String::new(), String::new());
+    let mut api_version = String::new();
+    let mut kind = String::new();
     let mut reader = WireReader::new(bytes, "TypeMeta");
     while let Some((number, value)) = reader.field()? {
         let WireValue::Bytes(bytes) = value else { continue };

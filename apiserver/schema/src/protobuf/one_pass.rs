@@ -53,7 +53,8 @@ fn fields(
     bytes: &[u8],
 ) -> Option<()> {
     let mut reader = WireReader::new(bytes, message.name);
-    let (mut at, mut last) = (0, 0);
+    let mut at = 0;
+    let mut last = 0;
     while let Some((number, value)) = reader.field().ok()? {
         if std::mem::replace(&mut last, number) > number {
             return None;

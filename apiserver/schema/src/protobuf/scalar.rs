@@ -65,7 +65,9 @@ fn text(bytes: &[u8], message: &'static str, field: &'static str) -> Result<Stri
 }
 
 fn int_or_string(bytes: &[u8], message: &'static str, field: &'static str) -> Result<Tree, ProtobufError> {
-    let (mut is_text, mut number, mut words) = (false, 0_i32, String::new());
+    let mut is_text = false;
+    let mut number = 0_i32;
+    let mut words = String::new();
     let mut reader = WireReader::new(bytes, message);
     while let Some(read) = reader.field()? {
         match read {
@@ -86,7 +88,8 @@ fn time(bytes: &[u8], micro: bool, message: &'static str) -> Result<Option<Tree>
     if bytes.is_empty() {
         return Ok(None);
     }
-    let (mut seconds, mut nanoseconds) = (0_i64, 0_i32);
+    let mut seconds = 0_i64;
+    let mut nanoseconds = 0_i32;
     let mut reader = WireReader::new(bytes, message);
     while let Some(read) = reader.field()? {
         match read {
@@ -193,7 +196,8 @@ fn put_time(out: &mut Vec<u8>, number: u32, text: &[u8], micro: bool) {
     if let Some(timestamp) = parsed {
         let start = begin(out, number);
         // Go stores a time before 1970 as the previous whole second and the nanoseconds since then.
-        let (seconds, nanoseconds) = (timestamp.as_second(), i64::from(timestamp.subsec_nanosecond()));
+        let seconds = timestamp.as_second();
+        let nanoseconds = i64::from(timestamp.subsec_nanosecond());
         put_number(out, 1, (seconds + nanoseconds.div_euclid(1_000_000_000)) as u64);
         put_number(out, 2, nanoseconds.rem_euclid(1_000_000_000) as u64);
         end(out, start);

@@ -144,7 +144,8 @@ fn upstream_s_test_data_is_decoded_and_encoded() {
         return;
     };
     let folder = std::path::PathBuf::from(folder);
-    let (mut wrong, mut read) = (Vec::new(), std::collections::BTreeSet::new());
+    let mut wrong = Vec::new();
+    let mut read = std::collections::BTreeSet::new();
     for entry in std::fs::read_dir(&folder).expect("the folder").flatten() {
         let path = entry.path();
         let stem = path
@@ -215,7 +216,8 @@ fn first_difference(got: &crate::Tree, wanted: &crate::Tree, path: &str) -> Stri
         let differs = keys.into_iter().find(|key| a.get(key) != b.get(key));
         if let Some(key) = differs {
             let null = crate::Tree::Null;
-            let (a, b) = (a.get(key).unwrap_or(&null), b.get(key).unwrap_or(&null));
+            let a = a.get(key).unwrap_or(&null);
+            let b = b.get(key).unwrap_or(&null);
             return first_difference(a, b, &format!("{path}.{key}"));
         }
     }

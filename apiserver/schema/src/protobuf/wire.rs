@@ -113,7 +113,8 @@ impl<'a> WireReader<'a> {
 /// # Errors
 /// The bytes are malformed.
 pub fn renumbered(bytes: &[u8], path: &[u32], new: u32) -> Result<Vec<u8>, ProtobufError> {
-    let (mut reader, mut out) = (WireReader::new(bytes, "a renumbered message"), Vec::new());
+    let mut reader = WireReader::new(bytes, "a renumbered message");
+    let mut out = Vec::new();
     loop {
         let before = reader.rest;
         match (reader.field()?, path) {

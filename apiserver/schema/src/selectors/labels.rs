@@ -275,7 +275,8 @@ impl fmt::Display for ParsedLabelSelector {
 
 impl fmt::Display for LabelRequirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (key, values) = (&self.key, self.values.join(","));
+        let key = &self.key;
+        let values = self.values.join(",");
         match self.operator {
             LabelOperator::Equals => write!(f, "{key}={values}"),
             LabelOperator::DoubleEquals => write!(f, "{key}=={values}"),

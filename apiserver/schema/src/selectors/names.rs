@@ -15,7 +15,8 @@ const ALPHANUMERIC: u8 = 4;
 const NAME: u8 = 8;
 
 static CLASSES: [u8; 256] = {
-    let (mut classes, mut byte) = ([0; 256], 0u8);
+    let mut classes = [0; 256];
+    let mut byte = 0u8;
     while byte.is_ascii() {
         classes[byte as usize] = match byte {
             b'a'..=b'z' | b'0'..=b'9' => LOWER | LABEL | ALPHANUMERIC | NAME,

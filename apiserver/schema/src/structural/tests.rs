@@ -123,7 +123,8 @@ proptest! {
 
     #[test]
     fn the_checks_predict_whether_a_step_changes_an_object(spec in values(), is_defaulted in any::<bool>()) {
-        let (schema, mut object) = (tree(), json!({"kind": "Tree", "spec": spec}));
+        let schema = tree();
+        let mut object = json!({"kind": "Tree", "spec": spec});
         if is_defaulted {
             defaults::apply(&schema, &mut object);
         }

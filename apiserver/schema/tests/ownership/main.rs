@@ -85,7 +85,8 @@ fn widget_versions() -> [(&'static str, Tree); 2] {
 /// The later version has an atomic struct, and lacks a field.
 fn custom(is_later: bool) -> Tree {
     let object = |properties: Tree| json!({"type": "object", "properties": properties});
-    let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let text = json!({"type": "string"});
+    let number = json!({"type": "integer"});
     let set = json!({"type": "array", "x-kubernetes-list-type": "set", "items": number});
     let item = object(json!({"name": text, "id": {"type": "integer", "default": 1}, "set": set}));
     let list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name", "id"], "items": item});
@@ -150,7 +151,8 @@ impl History<'_> {
             ("status", &[&["spec"], &["metadata"]]),
         ];
         let (subresource, reset) = self.random.pick(&resets);
-        let (manager, time) = (self.random.below(3), format!("2025-01-01T00:00:{:02}Z", step / 3));
+        let manager = self.random.below(3);
+        let time = format!("2025-01-01T00:00:{:02}Z", step / 3);
         let request = Request {
             api_version,
             schema,
@@ -241,7 +243,8 @@ impl History<'_> {
             reset,
             others: &others,
         };
-        let (sent, mut expected) = (new.clone(), eager(&new));
+        let sent = new.clone();
+        let mut expected = eager(&new);
         fields::update_managers(schema, live.map(eager).as_ref(), &mut expected, &write);
         fields::update_managers(schema, live, &mut new, &write);
         let question = self.question("update", request, live, &sent);
@@ -284,7 +287,8 @@ impl History<'_> {
             generate::tidy(schema, &mut config);
         }
         let live = stored.cloned().unwrap_or_else(|| decode::zero(schema));
-        let (force, is_conformed) = (self.random.one_in(2), stored.is_some());
+        let force = self.random.one_in(2);
+        let is_conformed = stored.is_some();
         let mut question = self.question("apply", request, stored, &config);
         question["force"] = force.into();
         let request = ApplyRequest {
@@ -334,10 +338,8 @@ impl History<'_> {
             .iter()
             .map(|(version, _)| replicas(version))
             .collect();
-        let (parent, own) = (
-            live["metadata"].get("managedFields"),
-            replicas(request.api_version),
-        );
+        let parent = live["metadata"].get("managedFields");
+        let own = replicas(request.api_version);
         let seen = scale::of_parent(parent, &versions);
         let taken = json!([{"apiVersion": "autoscaling/v1", "fieldsType": "FieldsV1", "manager": "scaler", "operation": "Update",
             "subresource": "scale", "fieldsV1": {"f:spec": {"f:replicas": {}}}}]);
@@ -375,7 +377,8 @@ impl History<'_> {
 
 /// Plays the history of each seed.
 fn play_histories(check: Check<'_>) {
-    let (kinds, mut applies) = (kinds(), [0; 4]);
+    let kinds = kinds();
+    let mut applies = [0; 4];
     for seed in seeds() {
         println!("seed {seed}");
         let kind = &kinds[seed as usize % kinds.len()];
@@ -399,13 +402,15 @@ fn play_histories(check: Check<'_>) {
 
 /// Applies two merge patches and two strategic merge patches for each seed.
 fn play_patches(check: Check<'_>) {
-    let (kinds, mut applied) = (kinds(), 0);
+    let kinds = kinds();
+    let mut applied = 0;
     for seed in seeds().flat_map(|seed| [2 * seed, 2 * seed + 1]) {
         println!("seed {seed}");
         let kind = &kinds[seed as usize % kinds.len()];
         let (api_version, schema) = kind.versions[0];
         let mut random = Random::new(seed);
-        let (mut old, mut change) = (random.value(schema, 0), random.value(schema, 0));
+        let mut old = random.value(schema, 0);
+        let mut change = random.value(schema, 0);
         if random.one_in(2) {
             change = old.clone();
             (0..3).for_each(|_| random.change(schema, &mut change, 0));
@@ -454,7 +459,8 @@ fn patches_are_the_same_for_lazy_and_eager_trees() {
 #[test]
 fn writes_share_what_they_do_not_change() {
     let schema = schema::kind("", "v1", "Pod").expect("a kind");
-    let (reset, time) = (FieldSet::default(), "2025-01-01T00:00:00Z");
+    let reset = FieldSet::default();
+    let time = "2025-01-01T00:00:00Z";
     let write = |manager| ManagedUpdate {
         manager,
         api_version: "v1",

@@ -106,7 +106,8 @@ impl AuditEventDraft {
 
     /// Records which object the request body has, and the generated name of a created object.
     pub(crate) fn set_object(&mut self, sent: ObjectIdentity, name: Option<Arc<str>>) {
-        (self.sent, self.name) = (sent, name);
+        self.sent = sent;
+        self.name = name;
     }
 
     /// Appends the event of a stage to `out`, with a line feed at the end.
@@ -190,7 +191,8 @@ impl AuditEventDraft {
     }
 
     fn write_object(&self, out: &mut Vec<u8>) {
-        let (info, sent) = (&self.arrival.info, &self.sent);
+        let info = &self.arrival.info;
+        let sent = &self.sent;
         let names = [
             info.name.as_str(),
             self.name.as_deref().unwrap_or_default(),
@@ -420,15 +422,13 @@ mod tests {
         let texts = || Vec::from_iter((0..below(3)).map(|_| text()));
         for _ in 0..1000 {
             let extra = (0..below(3)).map(|_| (text(), texts())).collect();
-            let (user, mut out) = (
-                UserInfo {
-                    name: text(),
-                    uid: text(),
-                    groups: texts(),
-                    extra,
-                },
-                Vec::new(),
-            );
+            let user = UserInfo {
+                name: text(),
+                uid: text(),
+                groups: texts(),
+                extra,
+            };
+            let mut out = Vec::new();
             write_user(&user, &mut out);
             assert_eq!(out, serde_json::to_vec(&user).unwrap(), "{user:?}");
             let four = Ipv4Addr::from_bits(random.next() as u32 >> below(32));

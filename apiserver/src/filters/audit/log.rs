@@ -153,7 +153,8 @@ impl SharedLogBuffer {
     /// Runs the writer until the log is dropped.
     fn write_into(&self, mut file: RotatingFile) {
         // `Some` during an outage, with the bytes that were written since its last failure.
-        let (mut batch, mut since_failure) = (Vec::new(), None);
+        let mut batch = Vec::new();
+        let mut since_failure = None;
         while let Some(until) = self.gather(&mut batch) {
             since_failure = match (file.write(&batch), since_failure) {
                 (Err(error), None) => {

@@ -26,10 +26,8 @@ mod tests {
 
     #[test]
     fn only_renewals_watches_and_polls_of_components_are_routine() {
-        let (node, scheduler) = (
-            UserInfo::node("n"),
-            UserInfo::authenticated(users::SCHEDULER, &[]),
-        );
+        let node = UserInfo::node("n");
+        let scheduler = UserInfo::authenticated(users::SCHEDULER, &[]);
         let admin = UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]);
         for (verb, group, resource, expected) in [
             ("update", "coordination.k8s.io", "leases", [true, true, false]),

@@ -144,7 +144,8 @@ impl AuditWebhookBackend {
 
     /// Sends a batch. While the webhook cannot be reached, it is kept.
     async fn deliver(&self, batch: &AuditBatch) {
-        let (mut pause, mut refusals) = (self.settings.backoff, 0);
+        let mut pause = self.settings.backoff;
+        let mut refusals = 0;
         while let Err((is_refused, why)) = self.send(batch).await {
             refusals += u32::from(is_refused);
             if refusals == REFUSALS_MAX {

@@ -144,7 +144,8 @@ mod tests {
     fn only_allowed_proxies_name_users() {
         let now = jiff::Timestamp::now();
         let authority = |name: &str| CertificateAuthority::create(name, now).expect("an authority");
-        let (users, proxies) = (authority("users"), authority("proxies"));
+        let users = authority("users");
+        let proxies = authority("proxies");
         let known = [users.certificate().clone()];
         let all = FrontProxyVerifier::new(&known, Arc::new(settings(&proxies))).expect("authorities");
         let shown = |issuer: &CertificateAuthority, name: &str| {

@@ -116,7 +116,8 @@ impl ExternalAuthenticators {
 
     pub(super) fn start(&self, stopping: &CancellationToken) {
         for issuer in &self.issuers {
-            let (issuer, stopping) = (issuer.clone(), stopping.clone());
+            let issuer = issuer.clone();
+            let stopping = stopping.clone();
             tokio::spawn(panics::retrying("oidc", move || {
                 issuer.clone().run(stopping.clone())
             }));

@@ -74,7 +74,8 @@ impl PodLookup for StoredPods {
                 .iter()
                 .map(|string| Tree::from(*string).to_string()),
         );
-        let (finders, view) = (Vec::from_iter(printed.iter().map(Finder::new)), self.store.view());
+        let finders = Vec::from_iter(printed.iter().map(Finder::new));
+        let view = self.store.view();
         let may_pass = |pod: &&Arc<Entry>| {
             self.codec
                 .plain(&pod.object)

@@ -73,7 +73,8 @@ impl AuthorizationWebhooks {
         let mut webhooks = Self::default();
         for configuration in configurations {
             let remote = remote::read(&configuration.kubeconfig)?;
-            let (answers, is_failing) = (Mutex::default(), AtomicBool::new(false));
+            let answers = Mutex::default();
+            let is_failing = AtomicBool::new(false);
             webhooks.hooks.push(AuthorizationWebhook {
                 configuration,
                 remote,
@@ -113,7 +114,8 @@ impl AuthorizationWebhooks {
 
     /// Asks a webhook. Failures are not cached.
     pub(super) async fn send(&self, (at, review): &PendingReview) -> WebhookVerdict {
-        let (hook, asked) = (&self.hooks[*at], Instant::now());
+        let hook = &self.hooks[*at];
+        let asked = Instant::now();
         let AuthorizationWebhookConfig { name, timeout, .. } = &hook.configuration;
         let answer = tokio::time::timeout(*timeout, hook.send(review)).await;
         let answer = answer.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")));
@@ -172,7 +174,9 @@ impl WebhookAuthorizer for AuthorizationPass<'_> {
 
 impl AuthorizationWebhook {
     async fn send(&self, review: &str) -> Result<WebhookVerdict, String> {
-        let (body, mut pause, mut tries) = (Bytes::from(review.to_owned()), PAUSE, 1);
+        let body = Bytes::from(review.to_owned());
+        let mut pause = PAUSE;
+        let mut tries = 1;
         loop {
             let answer = self
                 .remote
@@ -190,7 +194,8 @@ impl AuthorizationWebhook {
                 Err(error) => return Err(error.to_string()),
             }
             tokio::time::sleep(pause).await;
-            (pause, tries) = (pause + pause / 2, tries + 1);
+            pause = pause + pause / 2;
+            tries = tries + 1;
         }
     }
 

@@ -46,7 +46,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn endless_work_fails_when_its_request_is_dropped() {
-        let ((began, has_begun), (ended, has_ended)) = (oneshot::channel(), oneshot::channel());
+        let (began, has_begun) = oneshot::channel();
+        let (ended, has_ended) = oneshot::channel();
         let request = watched(async move {
             began.send(()).unwrap();
             ended

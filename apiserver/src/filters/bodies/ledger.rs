@@ -44,7 +44,8 @@ impl BodyLedger {
 
     /// Adds a request without bytes.
     pub(super) fn open(self: &Arc<Self>, party: &str) -> BodyReservation {
-        let (mut state, revoked) = (self.state(), CancellationToken::new());
+        let mut state = self.state();
+        let revoked = CancellationToken::new();
         state.opened += 1;
         let number = state.opened;
         state.rows.insert(
@@ -70,11 +71,13 @@ impl BodyLedger {
 impl BodyReservation {
     /// Raises the bytes of the request to `bytes`. Returns whether there is room.
     pub(super) fn raise(&self, bytes: usize) -> bool {
-        let (mut state, bytes_max) = (self.ledger.state(), self.ledger.bytes_max);
+        let mut state = self.ledger.state();
+        let bytes_max = self.ledger.bytes_max;
         let Some(row) = state.rows.get(&self.number) else {
             return false;
         };
-        let (party, more) = (row.party.clone(), bytes.saturating_sub(row.bytes));
+        let party = row.party.clone();
+        let more = bytes.saturating_sub(row.bytes);
         let own = state.held(&party) + more;
         if more == 0 || own > bytes_max / 2 {
             return more == 0;

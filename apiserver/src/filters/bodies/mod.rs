@@ -147,7 +147,8 @@ impl BodyLimiter {
             return Ok(Bytes::new());
         }
         let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        let (began, mut bytes) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut bytes = Vec::new();
         self.reserve(share, &mut bytes, declared, bytes_max)?;
         loop {
             let deadline =
@@ -279,7 +280,8 @@ pub(crate) async fn drain(body: Body) -> bool {
     if body.is_end_stream() {
         return true;
     }
-    let (mut pieces, mut bytes) = (body.into_data_stream(), 0);
+    let mut pieces = body.into_data_stream();
+    let mut bytes = 0;
     let reading = async {
         // A body that is a little too large should get its status 413 as well.
         while bytes <= 8 * BYTES_MAX {

@@ -61,10 +61,8 @@ impl OpenRequests {
             (true, true) => TUNNEL_BYTES,
             (true, false) => FORWARDED_BYTES,
         };
-        let (party, bytes) = (
-            Arc::<str>::from(party),
-            REQUEST_BYTES + HEAD_COPIES * shape.head_bytes + buffers,
-        );
+        let party = Arc::<str>::from(party);
+        let bytes = REQUEST_BYTES + HEAD_COPIES * shape.head_bytes + buffers;
         let shares = self
             .open
             .take(party.clone(), bytes)

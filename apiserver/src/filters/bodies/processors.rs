@@ -83,13 +83,15 @@ impl CpuLimiter {
 
     /// Runs work of unknown cost on this thread, until a step of the party for the kind is costly.
     pub(super) async fn measure<T>(&self, party: &str, kind: u32, work: impl Future<Output = T>) -> T {
-        let (mut work, key) = (pin!(work), self.hasher.hash_one((party, kind)));
+        let mut work = pin!(work);
+        let key = self.hasher.hash_one((party, kind));
         let cheap = std::future::poll_fn(|context| {
             let began = Instant::now();
             if self.costly().get(&key).is_some_and(|until| *until > began) {
                 return Poll::Ready(None);
             }
-            let (used, polled) = (thread_time(), work.as_mut().poll(context));
+            let used = thread_time();
+            let polled = work.as_mut().poll(context);
             // On a busy host, the clock alone would blame a cheap step.
             if began.elapsed() > STEP_MAX {
                 self.note(key, thread_time().saturating_sub(used));
@@ -104,7 +106,8 @@ impl CpuLimiter {
 
     fn note(&self, key: u64, took: Duration) {
         if took >= STEP_MAX {
-            let (mut costly, now) = (self.costly(), Instant::now());
+            let mut costly = self.costly();
+            let now = Instant::now();
             costly.retain(|_, until| *until > now);
             let until = costly.entry(key).or_insert(now);
             *until = (*until).max(now + took * PENALTY_FACTOR);
@@ -145,7 +148,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn after_a_costly_step_other_tasks_run_beside_the_next() {
         let measuring = tokio::spawn(async {
-            let (processors, began) = (CpuLimiter::default(), thread_time());
+            let processors = CpuLimiter::default();
+            let began = thread_time();
             let costly = async {
                 while thread_time() - began < 2 * STEP_MAX {
                     std::hint::spin_loop();

@@ -43,10 +43,8 @@ async fn parties_that_fill_the_memory_make_room_for_another() {
         bodies.count(&mut share, bytes).ok().map(|()| share)
     };
     let accounts = (0..).map_while(|number| take(&format!("system:serviceaccount:shop:a{number}"), MIB));
-    let (mut shop, bob): (Vec<_>, Vec<_>) = (
-        accounts.collect(),
-        (0..).map_while(|_| take("bob", MIB)).collect(),
-    );
+    let mut shop: Vec<_> = accounts.collect();
+    let bob: Vec<_> = (0..).map_while(|_| take("bob", MIB)).collect();
     assert_eq!((shop.len(), bob.len()), (64, 64));
     assert!(take("bob", SMALL_BYTES).is_some());
     assert!(bodies.count(&mut MemoryShare::of(None), 16 * MIB).is_ok());
@@ -75,7 +73,8 @@ async fn parties_that_fill_the_memory_make_room_for_another() {
 /// running one ends whenever no other can begin. `|` marks these moments in the expected order of admission.
 #[track_caller]
 fn check_order(requests: &'static str, expected: &str) {
-    let (queue, mut order) = (WeightedQueue::new(9), Vec::new());
+    let queue = WeightedQueue::new(9);
+    let mut order = Vec::new();
     let enter = |word: &'static str| (word, queue.enter(&word[..1], word[1..].parse().unwrap()).boxed());
     let mut waiting: Vec<(&str, BoxFuture<'_, QueuePermit>)> = requests.split(' ').map(enter).collect();
     let mut running = std::collections::VecDeque::new();
@@ -101,7 +100,8 @@ fn a_party_delays_mostly_itself() {
 
 #[tokio::test(start_paused = true)]
 async fn only_heavy_requests_of_clients_wait_for_heavy_ones() {
-    let (bodies, mut first) = (BodyLimiter::new(4 << 30), share("eve"));
+    let bodies = BodyLimiter::new(4 << 30);
+    let mut first = share("eve");
     bodies.admit(&mut first, usize::MAX).await.unwrap();
     let code = async |mut share: MemoryShare, weight| {
         bodies
@@ -120,7 +120,8 @@ async fn only_heavy_requests_of_clients_wait_for_heavy_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_run_while_a_heavy_request_computes() {
     let heavy = tokio::spawn(async {
-        let (bodies, mut share) = (BodyLimiter::new(4 << 30), share("eve"));
+        let bodies = BodyLimiter::new(4 << 30);
+        let mut share = share("eve");
         bodies.admit(&mut share, usize::MAX).await.unwrap();
         let work = async {
             tokio::time::sleep(Duration::from_millis(1)).await;

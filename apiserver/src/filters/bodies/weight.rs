@@ -124,7 +124,8 @@ mod tests {
         for length in 0..300 {
             let bytes = Vec::from_iter((0..length).map(|_| b"{[,}]a\x0a\x02"[random.next() as usize % 8]));
             let random_bytes = Vec::from_iter((0..length % 12).map(|_| random.next() as u8));
-            let (mut short, mut long) = (&random_bytes[..], &random_bytes[..]);
+            let mut short = &random_bytes[..];
+            let mut long = &random_bytes[..];
             assert_eq!((varint(&mut short), short), (long_varint(&mut long), long));
             assert_eq!(of_json(&bytes), bytes.iter().map(weight).sum::<usize>());
             for media in [

@@ -124,7 +124,8 @@ fn aligned(rows: &[DumpRow]) -> String {
 
 fn level_row(table: &FlowTable, level: &PriorityLevel) -> DumpRow {
     let of_level = table.flows.iter().filter(|flows| flows.level.name == level.name);
-    let (mut dispatched, mut executing) = (0, 0);
+    let mut dispatched = 0;
+    let mut executing = 0;
     for flows in of_level {
         dispatched += flows.counts.dispatched.load(Ordering::Relaxed);
         executing += flows.counts.executing.load(Ordering::Relaxed);

@@ -149,7 +149,8 @@ impl SeatGuard {
             |place| place.seat.started(),
         );
         let seats = i64::from(held.map_or(work, |place| place.seat.work()).seats());
-        let (counts, waited) = (&flows.counts, started.saturating_sub(arrived));
+        let counts = &flows.counts;
+        let waited = started.saturating_sub(arrived);
         if is_limited {
             counts.waited.observe_time(waited);
         }
@@ -189,7 +190,8 @@ impl SeatGuard {
 
 impl Drop for SeatGuard {
     fn drop(&mut self) {
-        let (now, counts) = (self.clock.now(), &self.flows.counts);
+        let now = self.clock.now();
+        let counts = &self.flows.counts;
         counts.execute(-1, -self.seats);
         let took = if self.is_watch {
             &counts.executed_watches
@@ -214,7 +216,8 @@ impl Drop for SeatGuard {
 /// requests wait for such seats.
 fn start_timer(level: &Arc<PriorityLevel>, due: Option<Duration>, clock: &Arc<dyn Clock>) {
     let Some(mut at) = due else { return };
-    let (level, clock) = (level.clone(), clock.clone());
+    let level = level.clone();
+    let clock = clock.clone();
     tokio::spawn(async move {
         let bounded = level
             .limited
@@ -317,7 +320,8 @@ impl LimitedLevel {
             }
         };
         start_timer(&flows.level, due, clock);
-        let (counts, seats) = (&flows.counts, i64::from(work.seats()));
+        let counts = &flows.counts;
+        let seats = i64::from(work.seats());
         counts.wait(1, seats);
         let mut queued = QueuedRequest {
             level: &flows.level,
@@ -422,7 +426,8 @@ impl PriorityLevel {
         now: Duration,
     ) -> Arc<Self> {
         let limited = level.limited.map(|config| {
-            let (lent, borrowed) = (config.lendable_percent, config.borrowing_percent);
+            let lent = config.lendable_percent;
+            let borrowed = config.borrowing_percent;
             (
                 config,
                 SeatLimits::of(seats::TOTAL, config.shares, sum, lent, borrowed),
@@ -488,7 +493,8 @@ impl PriorityLevel {
         let bounded = self.limited.as_ref()?;
         let SeatLimits { nominal, min, max } = bounded.share;
         let queues = &bounded.state().queues;
-        let (now, virtual_time) = (queues.seats_max(), queues.virtual_time());
+        let now = queues.seats_max();
+        let virtual_time = queues.virtual_time();
         Some(SeatMetrics {
             level: self.name.clone(),
             nominal,

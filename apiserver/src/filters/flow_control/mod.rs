@@ -160,14 +160,13 @@ impl FlowControl {
                     ));
                 };
                 let now = self.clock.now();
-                (of_party, wait_max, arrived) = (
-                    taken.ok(),
-                    wait_max.saturating_sub(now.saturating_sub(arrived)),
-                    now,
-                );
+                of_party = taken.ok();
+                wait_max = wait_max.saturating_sub(now.saturating_sub(arrived));
+                arrived = now;
             }
         }
-        let (mut held, mut spare) = (None, None);
+        let mut held = None;
+        let mut spare = None;
         if let Some(limited) = &flows.level.limited {
             let request = RequestDigest {
                 user: user.clone(),
@@ -189,7 +188,8 @@ impl FlowControl {
             }
         }
         let mut granted = SeatGuard::new(flows, held, work, info.verb == "watch", &self.clock, arrived);
-        (granted.watched, granted.of_party) = (watched, [of_party, spare]);
+        granted.watched = watched;
+        granted.of_party = [of_party, spare];
         Ok(granted)
     }
 
@@ -233,7 +233,8 @@ impl FlowControl {
 
     /// Lends and borrows seats between levels if [`BORROWING_PERIOD_MS`] have passed.
     fn rebalance(&self, table: &FlowTable, now: Duration) {
-        let (last, at) = (self.rebalanced_at.load(Ordering::Relaxed), milliseconds(now));
+        let last = self.rebalanced_at.load(Ordering::Relaxed);
+        let at = milliseconds(now);
         let is_time = at.saturating_sub(last) >= BORROWING_PERIOD_MS;
         // Of concurrent requests, the one that sets the time continues.
         if !is_time

@@ -44,7 +44,8 @@ impl RetryAfter {
         {
             self.past.pop_front();
         }
-        (self.second, self.count) = (second, 1);
+        self.second = second;
+        self.count = 1;
         self.adjust();
         self.seconds
     }
@@ -52,7 +53,8 @@ impl RetryAfter {
     /// Decides by the rejections of the last `seconds` seconds: at least three per second double the value,
     /// less than one per second reduces it by one.
     fn adjust(&mut self) {
-        let (now, wait) = (self.second, self.seconds);
+        let now = self.second;
+        let wait = self.seconds;
         let recent = self
             .past
             .iter()

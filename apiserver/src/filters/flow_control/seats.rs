@@ -50,7 +50,8 @@ pub(super) fn allocate(total: u32, levels: &[(SeatLimits, u32)]) -> Vec<u32> {
     // The nominal seats are rounded up and can exceed the total; levels keep them.
     let nominal: u32 = levels.iter().map(|(share, _)| share.nominal).sum();
     let total = f64::from(total.max(nominal));
-    let (mut low, mut high) = (0.0, total);
+    let mut low = 0.0;
+    let mut high = total;
     for _ in 0..64 {
         let middle = f64::midpoint(low, high);
         if given(middle).iter().sum::<f64>() > total {

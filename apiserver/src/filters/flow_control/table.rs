@@ -330,12 +330,12 @@ mod tests {
             }))
         };
         let info = |path: &str| crate::resources::request::info::parse("GET", path, &QueryParams::default());
-        let (one, two) = (
-            info("/api/v1/namespaces/a/pods"),
-            info("/api/v1/namespaces/b/pods"),
-        );
-        let (jane, joe) = (UserInfo::new("jane", &[]), UserInfo::new("joe", &[]));
-        let (by_user, by_namespace) = (schema("ByUser"), schema("ByNamespace"));
+        let one = info("/api/v1/namespaces/a/pods");
+        let two = info("/api/v1/namespaces/b/pods");
+        let jane = UserInfo::new("jane", &[]);
+        let joe = UserInfo::new("joe", &[]);
+        let by_user = schema("ByUser");
+        let by_namespace = schema("ByNamespace");
         assert_eq!(by_user.flow(&jane, &one), by_user.flow(&jane, &two));
         assert_ne!(by_user.flow(&jane, &one), by_user.flow(&joe, &one));
         assert_eq!(by_namespace.flow(&jane, &one), by_namespace.flow(&joe, &one));

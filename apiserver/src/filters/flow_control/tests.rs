@@ -299,7 +299,8 @@ async fn debug_pages_show_levels_queues_and_requests() {
 #[tokio::test(start_paused = true)]
 async fn controllers_wait_while_leases_are_queued_but_not_for_ever() {
     for (level, pause) in [("node-high", 500), ("leader-election", 500), ("system", 0)] {
-        let (flow, mut objects) = (flow(1, queued()), objects(1, queued()));
+        let flow = flow(1, queued());
+        let mut objects = objects(1, queued());
         objects[0]["metadata"]["name"] = level.into();
         objects[2]["spec"]["priorityLevelConfiguration"]["name"] = level.into();
         flow.update(&objects);
@@ -319,7 +320,8 @@ async fn controllers_wait_while_leases_are_queued_but_not_for_ever() {
 /// Each account is a flow of its own, so the accounts of one namespace took all seats and filled all queues.
 #[tokio::test(start_paused = true)]
 async fn one_party_takes_half_of_the_seats_at_most() {
-    let (flow, query) = (flow(40, queued()), QueryParams::default());
+    let flow = flow(40, queued());
+    let query = QueryParams::default();
     let info = Arc::new(crate::resources::request::info::parse("GET", "/version", &query));
     let ask = async |name: String| {
         let user = Arc::new(UserInfo::new(&name, &[]));
@@ -348,10 +350,8 @@ async fn one_party_takes_half_of_the_seats_at_most() {
 async fn no_renewal_of_a_node_is_refused_and_nothing_else_passes_with_it() {
     let flow = FlowControl::new(Arc::new(PausedClock(tokio::time::Instant::now())));
     let send = async |node: usize, target: String| {
-        let (user, query) = (
-            Arc::new(UserInfo::node(&node.to_string())),
-            QueryParams::default(),
-        );
+        let user = Arc::new(UserInfo::node(&node.to_string()));
+        let query = QueryParams::default();
         let info = Arc::new(crate::resources::request::info::parse("PUT", &target, &query));
         flow.admit(
             (&user, Some(user.name.as_str())),

@@ -127,7 +127,8 @@ impl ActivityTracker {
     /// Reports a watch until the result is dropped.
     pub(crate) fn watching(&self, watch: WatchActivity) -> Arc<WatchActivity> {
         watch.client.watches.fetch_add(1, Relaxed);
-        let (watch, mut watches) = (Arc::new(watch), lock(&self.watches));
+        let watch = Arc::new(watch);
+        let mut watches = lock(&self.watches);
         // Ended watches are removed when the list would have to grow, which keeps the cost per watch constant.
         if watches.len() == watches.capacity() {
             watches.retain(|watch| watch.strong_count() > 0);
@@ -279,7 +280,8 @@ mod tests {
 
     #[test]
     fn names_that_clients_choose_take_bounded_room() {
-        let (activity, resource) = (ActivityTracker::default(), Arc::from("pods"));
+        let activity = ActivityTracker::default();
+        let resource = Arc::from("pods");
         activity
             .client("busy", "kubectl")
             .answered(200, Duration::from_secs(1), false);

@@ -44,10 +44,8 @@ impl RecentCounts {
             .iter()
             .map(|name| name[..name.floor_char_boundary(KEY_CHARS_MAX)].to_owned())
             .collect();
-        let (number, mut periods) = (
-            self.number(),
-            self.periods.lock().unwrap_or_else(PoisonError::into_inner),
-        );
+        let number = self.number();
+        let mut periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
         let period = &mut periods[(number % PERIODS as u64) as usize];
         if period.number != number {
             *period = CountPeriod {
@@ -68,7 +66,8 @@ impl RecentCounts {
 
     /// The most frequent keys with their counts.
     pub(crate) fn report(&self) -> Tree {
-        let (number, mut sums) = (self.number(), BTreeMap::<Vec<String>, u32>::new());
+        let number = self.number();
+        let mut sums = BTreeMap::<Vec<String>, u32>::new();
         let periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
         for period in periods
             .iter()

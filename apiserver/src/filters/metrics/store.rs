@@ -7,7 +7,9 @@ use values::metrics::{MetricsPage, label};
 
 pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out: &mut MetricsPage) {
     raft(store, out);
-    let (view, oldest, retention) = (store.view(), store.past().oldest(), store.past().retention());
+    let view = store.view();
+    let oldest = store.past().oldest();
+    let retention = store.past().retention();
     let reach = (now.as_microsecond() - oldest.time_us) / 1_000_000;
     out.gauge(
         "kontiki_store_revision",
@@ -79,7 +81,8 @@ pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out:
 }
 
 fn raft(store: &Store, out: &mut MetricsPage) {
-    let (progress, vitals) = (store.progress(), store.vitals());
+    let progress = store.progress();
+    let vitals = store.vitals();
     let is_led = store.leader().is_some() && store.in_contact(std::time::Duration::from_secs(5));
     out.gauge(
         "kontiki_raft_is_leader",

@@ -111,7 +111,8 @@ impl RequestTotals {
     pub(crate) fn since(&self, earlier: &Self, elapsed: Duration) -> ServerSample {
         let buckets = self.durations.buckets.iter().zip(earlier.durations.buckets);
         let counts: Vec<u64> = buckets.map(|(now, before)| now.saturating_sub(before)).collect();
-        let (total, mut below) = (counts.iter().sum::<u64>(), 0);
+        let total = counts.iter().sum::<u64>();
+        let mut below = 0;
         let bucket = counts.iter().position(|count| {
             below += count;
             below > 0 && below * 100 >= total * 99

@@ -57,7 +57,8 @@ impl WeightedQueue {
 
     /// Waits for a turn. However heavy a request is, it leaves a third to others, in which no second one like it fits.
     pub(crate) async fn enter(self: &Arc<Self>, party: &str, weight: usize) -> QueuePermit {
-        let (party, weight) = (Arc::<str>::from(party), weight.min(self.weight_max / 3 * 2));
+        let party = Arc::<str>::from(party);
+        let weight = weight.min(self.weight_max / 3 * 2);
         let (admitted, admission) = oneshot::channel();
         let place = self.state().push(
             QueueWaiter {

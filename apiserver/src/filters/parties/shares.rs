@@ -71,7 +71,8 @@ impl ShareGuard {
         if amount == self.amount {
             return true;
         }
-        let (mut state, total_max) = (self.shares.state(), self.shares.total_max);
+        let mut state = self.shares.state();
+        let total_max = self.shares.total_max;
         let others = state.held.get(&self.party).map_or(0, |held| held - self.amount);
         let divisor = if state.total < total_max {
             2

@@ -26,7 +26,8 @@ pub(crate) async fn ask_to_connect(context: &RequestContext, kind: &ServedKind) 
 }
 
 fn options(context: &RequestContext, kind: &ServedKind) -> Tree {
-    let (info, query) = (&context.info, &context.query);
+    let info = &context.info;
+    let query = &context.query;
     let word = kind.subresource(&info.subresource).map_or("", |sub| &*sub.kind);
     let mut options = json!({"kind": word, "apiVersion": "v1"});
     for name in ["stdin", "stdout", "stderr", "tty"]

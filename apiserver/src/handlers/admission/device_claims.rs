@@ -112,7 +112,8 @@ fn driver_errors(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<f
     if tree::at(object, "status.allocation").is_none() {
         return Vec::new();
     }
-    let (context, verb) = (review.context, review.context.info.verb.as_str());
+    let context = review.context;
+    let verb = review.context.info.verb.as_str();
     let node = claims::allocated_node(object);
     let own = context.user.extra.get(NODE_NAME).map_or(&[][..], Vec::as_slice);
     let is_local = context.user.as_service_account().is_some()

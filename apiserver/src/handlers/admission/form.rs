@@ -85,10 +85,8 @@ impl<'a> ReviewedForm<'a> {
             return Some(&self.kind.schema);
         };
         let resource = &self.kind.resource;
-        let (group, version) = (
-            or_own(sub.kind_group, &resource.group),
-            or_own(sub.kind_version, &resource.version),
-        );
+        let group = or_own(sub.kind_group, &resource.group);
+        let version = or_own(sub.kind_version, &resource.version);
         schema::kind(group, version, &sub.kind)
     }
 

@@ -42,7 +42,8 @@ pub(super) fn refusal(review: &mut PluginRequest<'_>, request: &VerifiedCsr) -> 
 }
 
 fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> Option<String> {
-    let (objects, key) = (review.objects(), Key::new("nodes", "", name));
+    let objects = review.objects();
+    let key = Key::new("nodes", "", name);
     let revision = review.view.entry(&key).map(|entry| entry.revision);
     review.require(match revision {
         Some(revision) => Precondition::AtRevision(key, revision),

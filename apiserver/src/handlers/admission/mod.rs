@@ -231,7 +231,8 @@ pub(crate) async fn ask_to_mutate(
     let sub = Subresource::parse(sub).unwrap_or(Subresource::None);
     let plugins = |object: &mut Tree| {
         // The effects are dropped: the pinned phase runs again on the view that the write is decided on.
-        let (view, mut effects) = (subject.target().cluster.view(), AdmissionEffects::default());
+        let view = subject.target().cluster.view();
+        let mut effects = AdmissionEffects::default();
         let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
         mutate(&mut review, object, old)
     };
@@ -302,16 +303,15 @@ pub(crate) async fn ask_to_delete(
 /// Asks the reviewers about an object that is not stored itself, such as a binding, a review or the options of a
 /// connection. Returns it with their changes.
 pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> ApiResult<Tree> {
-    let (mutating, validating) = (
-        subject.reviewers(AdmissionPhase::Mutating),
-        subject.reviewers(AdmissionPhase::Validating),
-    );
+    let mutating = subject.reviewers(AdmissionPhase::Mutating);
+    let validating = subject.reviewers(AdmissionPhase::Validating);
     if mutating.is_empty() && validating.is_empty() {
         return Ok(object);
     }
     let notes = ReviewNotes::default();
     let asked = Box::pin(async {
-        let (write, mut tries) = (subject.write(&notes, &|_| Ok(())), WriteAttempts::default());
+        let write = subject.write(&notes, &|_| Ok(()));
+        let mut tries = WriteAttempts::default();
         let object = tries.mutate(&mutating, &write, object, None).await?;
         tries.validate(&validating, &write, &object, None).await?;
         Ok(object)

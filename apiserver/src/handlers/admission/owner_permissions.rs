@@ -21,7 +21,8 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     {
         return Ok(());
     }
-    let (context, name) = (review.context, tree::str_at(object, "metadata.name"));
+    let context = review.context;
+    let name = tree::str_at(object, "metadata.name");
     let refuse = |text: String| ApiError::forbidden(&review.kind.group_resource, name, text);
     let permissions = context.server.permissions();
     let demand = |attributes: RequestAttributes, text: &str| {
@@ -66,7 +67,8 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
             .any(|earlier| earlier["uid"] == owner["uid"])
     };
     for owner in owners.iter().filter(blocks).filter(is_new) {
-        let (api_version, word) = (tree::str_at(owner, "apiVersion"), tree::str_at(owner, "kind"));
+        let api_version = tree::str_at(owner, "apiVersion");
+        let word = tree::str_at(owner, "kind");
         let mut kinds = context.catalog.kinds().iter();
         let Some(kind) = kinds.find(|kind| &*kind.api_version == api_version && kind.resource.kind == word)
         else {

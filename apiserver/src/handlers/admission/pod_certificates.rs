@@ -53,7 +53,9 @@ pub(super) fn validate_answer(
     {
         return Ok(());
     }
-    let (context, start, signer) = (review.context, str_at(request, START), str_at(request, SIGNER));
+    let context = review.context;
+    let start = str_at(request, START);
+    let signer = str_at(request, SIGNER);
     let error = if start
         .parse()
         .is_ok_and(|start: Timestamp| start.duration_since(context.now).abs() >= SKEW_MAX)
@@ -92,12 +94,11 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
             Err(refuse(review, request, why.to_owned()))
         }
     };
-    let (spec, namespace) = (&request["spec"], review.context.namespace());
+    let spec = &request["spec"];
+    let namespace = review.context.namespace();
     let stored = |plural: &'static str, namespace: &str, field: &str| -> ApiResult<Tree> {
-        let (name, uid) = (
-            str_at(spec, &format!("{field}Name")),
-            str_at(spec, &format!("{field}UID")),
-        );
+        let name = str_at(spec, &format!("{field}Name"));
+        let uid = str_at(spec, &format!("{field}UID"));
         let object = review.objects().core(plural, namespace, name);
         let object = object.ok_or_else(|| ApiError::not_found(&GroupResource::new("", plural), name))?;
         require(

@@ -19,7 +19,8 @@ pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree
     if node_name.is_empty() || !changes {
         return Ok(());
     }
-    let (resource, name) = (&review.kind.group_resource, tree::str_at(pod, "metadata.name"));
+    let resource = &review.kind.group_resource;
+    let name = tree::str_at(pod, "metadata.name");
     let node = review.objects().core("nodes", "", node_name);
     let node =
         node.ok_or_else(|| ApiError::forbidden(resource, name, format!("node {node_name:?} not found")))?;

@@ -171,7 +171,8 @@ fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiR
     let policy_of = |namespace: &Tree| {
         SecurityPolicy::with_defaults(tree::entries_at(namespace, "metadata.labels"), *defaults)
     };
-    let (policy, before) = (policy_of(new), old.map(policy_of));
+    let policy = policy_of(new);
+    let before = old.map(policy_of);
     let known = before
         .as_ref()
         .is_some_and(|before| before.errors == policy.errors);
@@ -184,7 +185,8 @@ fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiR
             .enforce
             .asks_more_than(before.map_or(defaults.enforce, |before| before.enforce))
         {
-            let (name, standard) = (quote(name), policy.enforce);
+            let name = quote(name);
+            let standard = policy.enforce;
             let text = format!(
                 "namespace {name} is exempt from Pod Security, and the policy (enforce={standard}) will be ignored"
             );
@@ -234,7 +236,8 @@ fn describe(pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<S
         ));
     }
     if !by_reason.is_empty() {
-        let (namespace, standard) = (quote(namespace), quote(&standard.to_string()));
+        let namespace = quote(namespace);
+        let standard = quote(&standard.to_string());
         warnings.push(format!(
             "existing pods in namespace {namespace} violate the new PodSecurity enforce level {standard}"
         ));
@@ -270,7 +273,8 @@ fn pods_of(review: &PluginRequest<'_>, namespace: &str) -> ApiResult<Vec<Tree>> 
 
 fn distinct_first(pods: Vec<Tree>) -> Vec<Tree> {
     let mut seen: HashSet<String> = HashSet::new();
-    let (mut first, mut others) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut others = Vec::new();
     for pod in pods {
         let owners = tree::list_at(&pod, "metadata.ownerReferences").iter();
         let controller = owners

@@ -41,7 +41,8 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     if review.is_core("configmaps") && review.context.namespace() == "kube-system" && name() == NAME {
         return refusal_of_mark(review, object, old).map_or(Ok(()), |why| Err(forbidden(why)));
     }
-    let (reach, resource) = (review.context.server.reach(), &*review.kind.stored_as);
+    let reach = review.context.server.reach();
+    let resource = &*review.kind.stored_as;
     if reach == EgressScope::Anywhere
         || review.operation != AdmissionOperation::Create
         || review.sub != Subresource::None
@@ -89,7 +90,8 @@ fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>
     if after.unwrap_or_default().trim() == before {
         return None;
     }
-    let (server, everything) = (&review.context.server, RequestAttributes::resource("*", "*", "*"));
+    let server = &review.context.server;
+    let everything = RequestAttributes::resource("*", "*", "*");
     if after.is_none() {
         Some(format!(
             "the setting {SETTING} marks this cluster as a copy; to let it act outside itself, run: kontiki config set {SETTING}="

@@ -32,7 +32,8 @@ pub(crate) async fn await_default_account(context: &RequestContext, kind: &Serve
         && matches!(tree::str_at(pod, "spec.serviceAccountName"), "" | "default")
         && !admission::is_mirror(pod);
     let is_missing = || {
-        let (view, namespace) = (context.server.store.view(), context.namespace());
+        let view = context.server.store.view();
+        let namespace = context.namespace();
         view.find("serviceaccounts", namespace, "default").is_none()
             && view
                 .find("namespaces", "", namespace)

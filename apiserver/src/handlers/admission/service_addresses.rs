@@ -171,7 +171,8 @@ impl ServiceIpRange {
         } else {
             (ServiceIpFamily::V6, 128)
         };
-        let (base, text) = (number(base), format!("{base}/{length}"));
+        let text = format!("{base}/{length}");
+        let base = number(base);
         let end = base
             | 1u128
                 .checked_shl(u32::from(bits - length))

@@ -133,7 +133,8 @@ fn claim_port(review: &PluginRequest<'_>, wanted: i64, taken: &[i64]) -> Result<
 
 fn free_port(review: &PluginRequest<'_>, taken: &[i64]) -> Option<i64> {
     let (low, high) = review.context.server.settings.load().node_ports;
-    let (low, high) = (i64::from(low), i64::from(high));
+    let low = i64::from(low);
+    let high = i64::from(high);
     let size = high - low + 1;
     let from = low + (size / 32).clamp(16, 128).min(size - 1);
     let upper = u64::try_from(high - from + 1).ok()?;

@@ -20,7 +20,8 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
         return Ok(());
     }
     let mut settings = LiveSettings::clone(&review.context.server.settings.load());
-    (settings.gates, settings.tokens) = (kinds::FeatureGates::default(), TokenSettings::default());
+    settings.gates = kinds::FeatureGates::default();
+    settings.tokens = TokenSettings::default();
     let refused = |(name, value)| {
         let why = settings.set(name, value).err()?;
         Some(field::invalid(
@@ -57,7 +58,8 @@ fn conflicts(
     wanted: &LiveSettings,
 ) -> ApiResult<Vec<field::FieldError>> {
     let server = &review.context.server;
-    let (present, mut errors) = (server.settings.load_full(), Vec::new());
+    let present = server.settings.load_full();
+    let mut errors = Vec::new();
     let mut refuse = |name: &str, why: String| {
         errors.push(field::forbidden(&field::FieldPath::new("data").key(name), why))
     };
@@ -122,7 +124,8 @@ fn conflicts(
     {
         refuse("service-node-port-range", why);
     }
-    let (before, after) = (&present.tokens, &wanted.tokens);
+    let before = &present.tokens;
+    let after = &wanted.tokens;
     if !after.issuers.iter().any(|issuer| issuer == before.issuer())
         || !after
             .audiences()

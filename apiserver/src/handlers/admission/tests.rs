@@ -237,7 +237,8 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
         let (code, answer) = ask(&server, "other", "POST", path, body).await;
         assert_eq!(code, 201, "{answer}");
     };
-    let (state, catalog) = (&server.inner, server.inner.catalog());
+    let state = &server.inner;
+    let catalog = server.inner.catalog();
     let services = EndpointResolver {
         store: &state.store,
         codec: &state.codec,
@@ -283,10 +284,8 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
         assert_eq!(host(), expected);
     }
     // The index follows a slice that moves to another Service, and deletions.
-    let (slices, view) = (
-        "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices",
-        state.store.view(),
-    );
+    let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+    let view = state.store.view();
     let moved = format!(
         "{slices}/{}",
         state.slices.of(&view, "default", "other")[0].object.key.name
@@ -304,7 +303,8 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
 #[tokio::test]
 async fn terminating_endpoints_serve_while_no_other_is_ready() {
     let (server, _) = start(OLD).await;
-    let (state, catalog) = (&server.inner, server.inner.catalog());
+    let state = &server.inner;
+    let catalog = server.inner.catalog();
     let services = EndpointResolver {
         store: &state.store,
         codec: &state.codec,

@@ -46,7 +46,8 @@ pub(super) async fn serve(
 /// The plain-text error of a node agent as a Status.
 async fn agent_error(context: &RequestContext, reply: ApiResponse) -> ApiError {
     let code = reply.status().as_u16();
-    let (mut pieces, mut bytes) = (reply.into_body().into_data_stream(), Vec::new());
+    let mut pieces = reply.into_body().into_data_stream();
+    let mut bytes = Vec::new();
     while bytes.len() < ERROR_BYTES_MAX
         && let Some(Ok(piece)) = pieces.next().await
     {

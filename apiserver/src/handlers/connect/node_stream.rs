@@ -112,7 +112,8 @@ pub(crate) async fn send(
 }
 
 fn locate(server: &ApiServerState, node: &str, path: &str) -> Result<StreamLocation, NodeStreamError> {
-    let (catalog, view) = (server.catalog(), server.store.view());
+    let catalog = server.catalog();
+    let view = server.store.view();
     let object = StoredObjectView {
         codec: &server.codec,
         catalog: &catalog,

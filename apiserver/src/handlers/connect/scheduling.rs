@@ -32,10 +32,8 @@ const PEERS_MAX: Duration = Duration::from_secs(5);
 
 /// Answers a user who may read the pod and list the nodes.
 pub(crate) async fn report(context: &RequestContext) -> ApiResult<Tree> {
-    let (server, [namespace, name]) = (
-        &context.server,
-        ["namespace", "pod"].map(|key| context.query.text(key)),
-    );
+    let server = &context.server;
+    let [namespace, name] = ["namespace", "pod"].map(|key| context.query.text(key));
     context.check(
         &RequestAttributes::resource("get", "", "pods")
             .in_namespace(namespace)
@@ -72,10 +70,8 @@ pub(crate) fn page(
     if parts.uri.path() != PATH || !link.is_server || !parts.headers.contains_key(RELAY) {
         return None;
     }
-    let (server, query) = (
-        server.clone(),
-        QueryParams::parse(parts.uri.query().unwrap_or_default()),
-    );
+    let server = server.clone();
+    let query = QueryParams::parse(parts.uri.query().unwrap_or_default());
     Some(Box::pin(async move {
         let answer = ask_scheduler(&server, users::KUBELET_CLIENT, query).await;
         let reply = answer.map_or_else(|| reply::empty(404), |answer| reply::tree(200, PLAIN, &answer));
@@ -84,14 +80,12 @@ pub(crate) fn page(
 }
 
 async fn ask_scheduler(server: &ApiServerState, party: &str, query: QueryParams) -> Option<Tree> {
-    let (explain, scanner) = (
-        server.config.scheduling.clone()?,
-        ScanRequester {
-            party,
-            is_administrator: false,
-            memory: None,
-        },
-    );
+    let explain = server.config.scheduling.clone()?;
+    let scanner = ScanRequester {
+        party,
+        is_administrator: false,
+        memory: None,
+    };
     server
         .scans
         .run(scanner, move |_| {

@@ -104,7 +104,8 @@ impl AgentConnectors {
             .and_then(|leaf| access::authn::user_of_certificate(leaf))
             .unwrap_or_default();
         if access::node::identity(&peer) != Some(node) {
-            let (address, name) = (location.authority(), &peer.name);
+            let address = location.authority();
+            let name = &peer.name;
             return Err(BackendUnreachable(format!(
                 "{address} has the certificate of {name:?}"
             )));

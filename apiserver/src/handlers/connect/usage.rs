@@ -97,7 +97,8 @@ pub(crate) async fn serve(context: &RequestContext) -> ApiResult<ApiResponse> {
             node_metrics(object, summary)
         }
     });
-    let (mut items, api_version) = (items.collect::<Vec<Tree>>(), format!("{GROUP}/{}", info.version));
+    let mut items = items.collect::<Vec<Tree>>();
+    let api_version = format!("{GROUP}/{}", info.version);
     items
         .iter_mut()
         .for_each(|item| item["apiVersion"] = api_version.as_str().into());
@@ -189,7 +190,8 @@ async fn chosen(context: &RequestContext) -> ApiResult<Vec<Tree>> {
         .find("", "v1", &info.resource)
         .ok_or(ApiError::NoSuchResource)?;
     let selected = |entry: &&std::sync::Arc<Entry>| {
-        let (namespace, name) = (&*entry.object.key.namespace, &*entry.object.key.name);
+        let namespace = &*entry.object.key.namespace;
+        let name = &*entry.object.key.name;
         options
             .labels
             .matches(|key| entry.object.label(key).map(|value| &**value))

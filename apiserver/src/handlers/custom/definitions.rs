@@ -198,7 +198,9 @@ fn is_accepted(definition: &Tree) -> bool {
 
 /// Decodes the definition again when a schema is needed. The stored bytes are shared with the store.
 fn source(codec: &StorageCodec, kind: &Arc<ServedKind>, entry: &Arc<Entry>) -> DefinitionLoader {
-    let (codec, kind, entry) = (codec.clone(), kind.clone(), entry.clone());
+    let codec = codec.clone();
+    let kind = kind.clone();
+    let entry = entry.clone();
     Arc::new(move || codec.tree(&kind, &entry, entry.revision).unwrap_or_default())
 }
 

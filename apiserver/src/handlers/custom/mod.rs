@@ -70,7 +70,8 @@ pub(crate) async fn state_of(server: &ApiServerState, kind: &ServedKind) -> Defi
     if stored == kind.defined_at {
         return DefinitionState::Same;
     }
-    let (catalog, resource) = (catalog_with(server, &kind.stored_as).await, &kind.resource);
+    let catalog = catalog_with(server, &kind.stored_as).await;
+    let resource = &kind.resource;
     if *server.defined.borrow() < stored {
         // The catalog is late, so the change is not known.
         return DefinitionState::Changed;
@@ -152,7 +153,8 @@ async fn follow(
     let mut leadership = server.store.leadership();
     // The definitions that are already there are looked at first.
     leadership.mark_changed();
-    let (mut term, mut is_finished) = (None, true);
+    let mut term = None;
+    let mut is_finished = true;
     loop {
         tokio::select! {
             changes = watcher.next() => match changes {

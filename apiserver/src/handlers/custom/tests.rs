@@ -404,7 +404,8 @@ async fn validation_rules_apply_to_writes_and_spare_what_an_update_keeps() {
     assert_eq!((code, refused["message"].as_str()), (422, Some(text)));
     assert_eq!(server.ask("POST", WIDGETS, widget(4)).await.0, 201);
 
-    let (name, status) = (format!("{WIDGETS}/a"), format!("{WIDGETS}/a/status"));
+    let name = format!("{WIDGETS}/a");
+    let status = format!("{WIDGETS}/a/status");
     assert_eq!(server.patch(&status, json!({"status": {"size": 4}})).await.0, 200);
     let (code, refused) = server.patch(&status, json!({"status": {"size": 3}})).await;
     let text = "Widget.example.com \"a\" is invalid: status: Invalid value: shrinks";
@@ -444,7 +445,8 @@ async fn an_update_without_a_change_stores_an_object_in_a_new_storage_version() 
 
     let old = widgets()["spec"]["versions"][0].take();
     let mut versions = json!([old, old]);
-    (versions[0]["storage"], versions[1]["name"]) = (json!(false), json!("v2"));
+    versions[0]["storage"] = json!(false);
+    versions[1]["name"] = json!("v2");
     server
         .patch(
             &format!("{DEFINITIONS}/widgets.example.com"),
@@ -482,10 +484,8 @@ async fn a_watch_ends_when_its_definition_changes_or_is_deleted() {
         let request = Request::get(path).body(Body::empty()).expect("a request");
         client.oneshot(request).await.expect("never fails").into_body()
     };
-    let (definition, object) = (
-        format!("{DEFINITIONS}/widgets.example.com"),
-        format!("{WIDGETS}/a"),
-    );
+    let definition = format!("{DEFINITIONS}/widgets.example.com");
+    let object = format!("{WIDGETS}/a");
 
     let first = watch().await;
     let mut versions = widgets()["spec"]["versions"].take();
@@ -526,7 +526,8 @@ async fn managers_of_a_version_that_is_no_longer_served_keep_their_fields() {
     let mut definition = widgets();
     let version = definition["spec"]["versions"][0].take();
     let mut versions = json!([version, version]);
-    (versions[1]["storage"], versions[1]["name"]) = (json!(false), json!("v1beta1"));
+    versions[1]["storage"] = json!(false);
+    versions[1]["name"] = json!("v1beta1");
     definition["spec"]["versions"] = versions.clone();
     server.define(definition).await;
     let apply = async |manager: &str, version: &str, spec: Tree| {

@@ -131,7 +131,8 @@ async fn health_checks(Extension(context): Extension<RequestContext>) -> PageRes
 /// The metrics of the API server, or of the component that the query names.
 async fn metrics(Extension(context): Extension<RequestContext>) -> ApiResponse {
     let component = context.query.text("component").to_owned();
-    let (server, name) = (context.server.clone(), component.clone());
+    let server = context.server.clone();
+    let name = component.clone();
     // The page of the containers reads several files for each of them.
     let written = tokio::task::spawn_blocking(move || metrics::page(&server, &name));
     match written.await.unwrap_or_default() {

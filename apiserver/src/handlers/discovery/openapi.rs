@@ -147,7 +147,8 @@ fn custom<'a>(catalog: &'a Catalog, path: &str) -> Vec<&'a CustomStrategy> {
 
 /// What the documents contain of a custom resource.
 fn described(objects: &CustomStrategy) -> CustomResource<'_> {
-    let (definition, version) = (&objects.definition, objects.version());
+    let definition = &objects.definition;
+    let version = objects.version();
     CustomResource {
         group: &definition.group,
         version: &version.name,
@@ -322,7 +323,8 @@ fn hash(catalog: &Catalog, path: &str) -> String {
 /// A document of version 3, generated on first use.
 fn document(catalog: &Catalog, path: &str, encoding: OpenApiEncoding) -> CompressedDocument {
     let make = || {
-        let (built_in, own) = (resources(catalog, path), format!("/{path}/"));
+        let built_in = resources(catalog, path);
+        let own = format!("/{path}/");
         // As in upstream, the document of custom resources does not describe their discovery.
         let is_custom = built_in.is_empty() && group_version(path).is_some();
         let plain: &[&str] = if is_custom { &[] } else { &[&own] };

@@ -37,7 +37,8 @@ pub(super) fn gzip(pieces: &[Bytes]) -> Bytes {
     let mut file =
         Vec::with_capacity(pieces.iter().map(Bytes::len).sum::<usize>() + GZIP.len() + HEAD + END.len());
     file.extend(GZIP);
-    let (mut checksum, mut length) = (Hasher::new(), 0u32);
+    let mut checksum = Hasher::new();
+    let mut length = 0u32;
     for piece in pieces {
         file.extend_from_slice(&piece[HEAD..]);
         let own = number(piece, 4);

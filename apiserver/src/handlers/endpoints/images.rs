@@ -44,9 +44,11 @@ pub(crate) async fn serve(
                 .ok_or_else(refusal)?,
         );
     }
-    let (user, snapshot) = (context.user.clone(), server.permissions());
+    let user = context.user.clone();
+    let snapshot = server.permissions();
     let authorize = move |attributes: access::rbac::RequestAttributes| {
-        let (user, snapshot) = (user.clone(), snapshot.clone());
+        let user = user.clone();
+        let snapshot = snapshot.clone();
         async move {
             if user.is_privileged() {
                 return Ok(());

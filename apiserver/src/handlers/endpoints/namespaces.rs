@@ -29,7 +29,8 @@ pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
     {
         return Ok(json!({"names": [], "isCut": false}));
     }
-    let (view, mut names) = (context.server.store.view(), Vec::new());
+    let view = context.server.store.view();
+    let mut names = Vec::new();
     for entry in view.list("namespaces", None, None) {
         context.spend(0)?;
         let name: &str = &entry.object.key.name;

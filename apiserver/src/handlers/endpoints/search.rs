@@ -21,7 +21,9 @@ pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
         ));
     }
     let within = Some(context.query.text("namespace")).filter(|name| !name.is_empty());
-    let (view, mut items, mut incomplete) = (context.server.store.view(), Vec::new(), Vec::new());
+    let view = context.server.store.view();
+    let mut items = Vec::new();
+    let mut incomplete = Vec::new();
     for resource in view
         .resources()
         .filter(|resource| !FLEETING.contains(&&***resource))
@@ -34,7 +36,8 @@ pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
             let list = RequestAttributes::resource("list", &kind.resource.group, &kind.resource.plural);
             context.check(&list.in_namespace(namespace)).is_ok()
         };
-        let (mut entries, mut found) = (view.list(resource, within, None), 0);
+        let mut entries = view.list(resource, within, None);
+        let mut found = 0;
         // The keys are sorted by namespace.
         let mut decided: Option<(&str, bool)> = None;
         for entry in entries.by_ref().take(EXAMINED_MAX) {

@@ -36,7 +36,8 @@ pub(super) async fn serve(context: &RequestContext, endpoint: &str) -> ApiResult
             Ok(json!({"items": saved.all().iter().map(|(name, state)| shown(name, state)).collect::<Tree>()}))
         }
         ("POST", "save") => {
-            let (name, state) = (name.unwrap_or(DEFAULT), present());
+            let name = name.unwrap_or(DEFAULT);
+            let state = present();
             // The view may contain a part of a reset.
             if context.epoch.is_some_and(|epoch| !store.is_in(epoch)) {
                 return Err(abandoned());

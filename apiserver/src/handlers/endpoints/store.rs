@@ -19,7 +19,10 @@ const REPORTS_MAX: u32 = 60;
 
 pub(super) fn report(server: &ApiServerState) -> Tree {
     let store = &server.store;
-    let (view, progress, vitals, past) = (store.view(), store.progress(), store.vitals(), store.past());
+    let view = store.view();
+    let progress = store.progress();
+    let vitals = store.vitals();
+    let past = store.past();
     let election = |election: raft_store::raft_metrics::ObservedElection| {
         let time = history::time(i64::try_from(election.time.as_micros()).unwrap_or_default());
         json!({"time": time, "term": election.term, "leader": election.leader.to_string(), "cause": election.cause.as_str()})

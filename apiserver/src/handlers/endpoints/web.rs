@@ -214,7 +214,8 @@ pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
 }
 
 pub(super) fn change_session(context: &RequestContext) -> ApiResult<Tree> {
-    let (sessions, missing) = (&context.server.sessions, "the request has no token of a session");
+    let sessions = &context.server.sessions;
+    let missing = "the request has no token of a session";
     let mut session = context
         .visit
         .as_deref()

@@ -90,12 +90,11 @@ mod tests {
             ("a1 a2 a1 a2", false),
             ("a1 b2 a3 b4", false),
         ] {
-            let (words, mut conflicts) = (writes.split(' ').collect::<Vec<_>>(), ConflictDetector::default());
+            let words = writes.split(' ').collect::<Vec<_>>();
+            let mut conflicts = ConflictDetector::default();
             for (at, word) in words.iter().enumerate().rev() {
-                let (from, to) = (
-                    at.checked_sub(1).map(|at| json!(words[at][1..])),
-                    json!(word[1..]),
-                );
+                let from = at.checked_sub(1).map(|at| json!(words[at][1..]));
+                let to = json!(word[1..]);
                 let writer = conflicts.writer(word[..1].to_owned());
                 conflicts.add(
                     writer,

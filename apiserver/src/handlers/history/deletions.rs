@@ -277,7 +277,8 @@ impl<'a> DeletionTracer<'a> {
             name,
         }: &Key,
     ) -> ApiResult<Option<ReadableRevisions>> {
-        let (context, (plural, group)) = (self.context, resource.split_once('.').unwrap_or((resource, "")));
+        let context = self.context;
+        let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
         let get = RequestAttributes::resource("get", group, plural)
             .in_namespace(namespace)
             .named(name);
@@ -321,7 +322,9 @@ impl<'a> DeletionTracer<'a> {
         // A record has the version that it replaced, so the one after it has the version that it wrote.
         let written =
             |next: &Option<HistoryRecord>| next.as_ref().map_or(Ok(present.clone()), HistoryRecord::previous);
-        let (mut next, mut found, mut count) = (None, None, 0);
+        let mut next = None;
+        let mut found = None;
+        let mut count = 0;
         reader.changes_of(key, &mut |record| {
             if record.revision <= at {
                 count += 1;

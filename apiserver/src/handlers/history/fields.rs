@@ -89,7 +89,9 @@ impl<E> FieldWalk<'_, E> {
             .filter(|element| *element != ".")
             .collect();
         if elements.is_empty() {
-            let (path, names, [from, to]) = (&self.path[..], &self.names[..], values);
+            let path = &self.path[..];
+            let names = &self.names[..];
+            let [from, to] = values;
             return if path.is_empty() {
                 Ok(())
             } else {
@@ -102,7 +104,8 @@ impl<E> FieldWalk<'_, E> {
                 })
             };
         }
-        let (depth, mut items) = (self.names.len(), values.map(ListItemIndex::of));
+        let depth = self.names.len();
+        let mut items = values.map(ListItemIndex::of);
         self.names.extend(self.path.last().map(described));
         for element in elements {
             let found = match element.strip_prefix("f:") {
@@ -155,7 +158,8 @@ mod tests {
             let containers = json!([{"name": "log"}, {"name": "web", "image": image}]);
             json!({"metadata": {"finalizers": finalizers}, "spec": {"containers": containers}})
         };
-        let (schema, mut found) = (schema::kind("", "v1", "Pod").unwrap(), Vec::new());
+        let schema = schema::kind("", "v1", "Pod").unwrap();
+        let mut found = Vec::new();
         let Ok(()) = differences::<std::convert::Infallible>(
             schema,
             &pod("a", &["x"]),

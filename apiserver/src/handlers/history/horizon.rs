@@ -24,7 +24,8 @@ impl HistoryLimit {
         if context.user.is_privileged() {
             return Self::Open;
         }
-        let (namespace, name) = (context.info.namespace.as_str(), context.info.name.as_str());
+        let namespace = context.info.namespace.as_str();
+        let name = context.info.name.as_str();
         match basis(context, &attributes(context)) {
             Some(GrantScope::Cluster | GrantScope::Node) => Self::Open,
             Some(GrantScope::Namespace) => {

@@ -61,11 +61,9 @@ pub(crate) fn view<'a>(
     namespace: Option<&str>,
     name: Option<&str>,
 ) -> BoxFuture<'a, ApiResult<View>> {
-    let (resource, namespace, name) = (
-        resource.to_owned(),
-        namespace.map(str::to_owned),
-        name.map(str::to_owned),
-    );
+    let resource = resource.to_owned();
+    let namespace = namespace.map(str::to_owned);
+    let name = name.map(str::to_owned);
     read(context, move |context, reader| {
         let scope = HistoryScope {
             resource: &resource,
@@ -193,7 +191,8 @@ pub(crate) fn described(record: &HistoryRecord) -> Tree {
         ChangeKind::Deleted => "deleted",
     };
     let mut described = writer(record.origin.as_deref());
-    (described["revision"], described["time"]) = (json!(record.revision.0), json!(time(record.time_us)));
+    described["revision"] = json!(record.revision.0);
+    described["time"] = json!(time(record.time_us));
     described["change"] = json!(change);
     described
 }

@@ -155,10 +155,8 @@ impl ReportCollector for VersionsReport<'_> {
     }
 
     fn change(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
-        let (lines, parts) = (
-            std::mem::take(&mut self.lines),
-            Vec::from_iter(std::mem::take(&mut self.parts)),
-        );
+        let lines = std::mem::take(&mut self.lines);
+        let parts = Vec::from_iter(std::mem::take(&mut self.parts));
         let described = self.deletions.described(record)?;
         let is_update = described["change"] == "updated";
         if self.hides && is_update && automatic::in_versions(record.origin.as_deref(), &parts) {
@@ -245,10 +243,8 @@ impl ObjectHistory<'_> {
                 self.tree(entry)?,
             ))
         };
-        let ((from, old), (to, new)) = (
-            side(from)?,
-            side(HistoryPoint::of(self.context, "to")?.unwrap_or(HistoryPoint::Now))?,
-        );
+        let (from, old) = side(from)?;
+        let (to, new) = side(HistoryPoint::of(self.context, "to")?.unwrap_or(HistoryPoint::Now))?;
         if from["exists"] == false && to["exists"] == false {
             return Err(self.missing());
         }
@@ -266,7 +262,8 @@ impl ObjectHistory<'_> {
         let whole = self.context.server.codec.stored_tree(&entry.object)?;
         let managers =
             schema::fields::decode_managers(&whole["metadata"]["managedFields"]).unwrap_or_default();
-        let (mut lines, mut listed) = (ReportFields::default(), Vec::new());
+        let mut lines = ReportFields::default();
+        let mut listed = Vec::new();
         fields::all(&self.kind.schema, &fields::essence(whole), &mut |field| {
             let mut first_owner = None;
             let is_listed = lines.add(usize::MAX, || {
@@ -314,8 +311,11 @@ impl ObjectHistory<'_> {
         collector: &mut dyn ReportCollector,
     ) -> ApiResult<(Tree, bool)> {
         let mut newer = self.tree(reader.now().entry(&self.key))?;
-        let (mut conflicts, began) = (ConflictDetector::default(), Instant::now());
-        let (mut count, mut weight, mut is_cut) = (0, 0, false);
+        let mut conflicts = ConflictDetector::default();
+        let began = Instant::now();
+        let mut count = 0;
+        let mut weight = 0;
+        let mut is_cut = false;
         let mut step = |record: &HistoryRecord| {
             is_cut = count == count_max || weight > EXAMINED_WEIGHT_MAX || began.elapsed() > EXAMINING_MAX;
             if is_cut {

@@ -145,7 +145,8 @@ pub fn lineage(now: &View, reader: &mut HistoryReader, namespace: &str) -> std::
         return Ok(NamespaceLineage::default());
     };
     let mut lifetimes = Vec::from([present.created..=Revision(u64::MAX)]);
-    let (mut uids, mut continued) = (vec![present.object.uid.clone()], Vec::new());
+    let mut uids = vec![present.object.uid.clone()];
+    let mut continued = Vec::new();
     let mut visit = |record: &HistoryRecord| {
         match record.kind {
             ChangeKind::Created if lifetimes.iter().any(|own| *own.start() == record.revision) => {

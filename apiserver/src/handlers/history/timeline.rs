@@ -34,7 +34,8 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
         "",
         HistoryPoint::of(context, "to")?.unwrap_or(HistoryPoint::Now),
     )?;
-    let (is_strict, hides) = (context.query.flag("strict"), hides_automatic(context));
+    let is_strict = context.query.flag("strict");
+    let hides = hides_automatic(context);
     let after = match HistoryPoint::of(context, "from")?.map(|from| revision_of(reader, "", from)) {
         None => Revision::ZERO,
         Some(Err(ApiError::Expired { .. })) if !is_strict => Revision::ZERO,
@@ -48,11 +49,11 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
     if is_strict && earliest < reader.oldest().revision {
         return Err(too_old(reader, ""));
     }
-    let (most, namespace) = (
-        limit(context, CHANGES_DEFAULT, CHANGES_MAX)?,
-        context.query.text("namespace"),
-    );
-    let (mut changes, mut resume, mut examined) = (Vec::new(), None, 0);
+    let most = limit(context, CHANGES_DEFAULT, CHANGES_MAX)?;
+    let namespace = context.query.text("namespace");
+    let mut changes = Vec::new();
+    let mut resume = None;
+    let mut examined = 0;
     let mut sight = Visibility {
         context,
         reader: None,
@@ -79,8 +80,9 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
             && sight.includes(record).map_err(std::io::Error::other)?
         {
             let mut change = deletions.described(record).map_err(std::io::Error::other)?;
-            (change["resource"], change["namespace"], change["name"]) =
-                (json!(resource), json!(own), json!(name));
+            change["resource"] = json!(resource);
+            change["namespace"] = json!(own);
+            change["name"] = json!(name);
             changes.push(change);
         }
         Ok(true)
@@ -100,12 +102,10 @@ struct Visibility<'a> {
 
 impl Visibility<'_> {
     fn includes(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
-        let (
-            context,
-            Key {
-                resource, namespace, ..
-            },
-        ) = (self.context, &record.key);
+        let context = self.context;
+        let Key {
+            resource, namespace, ..
+        } = &record.key;
         let reach = match self.decided.entry((resource.clone(), namespace.clone())) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {

@@ -170,7 +170,8 @@ impl ApplyConfiguration {
         options: &WriteOptions,
         old: &Tree,
     ) -> ApiResult<Tree> {
-        let (sub, reset) = (Subresource::Scale, &FieldSet::default());
+        let sub = Subresource::Scale;
+        let reset = &FieldSet::default();
         let target = ApplyType {
             expected,
             sub,
@@ -280,7 +281,8 @@ fn in_version<'a>(
             others.find(|other| other.api_version == version)
         }
     };
-    let (from, to) = (find(from)?, find(to)?);
+    let from = find(from)?;
+    let to = find(to)?;
     if let (Some(custom), None) = (&to.custom, &to.translation) {
         // Without defaults: a default would bring back a field that the manager has dropped, with its old value.
         // With nulls: a null is a change that conflicts, and a missing field is not.

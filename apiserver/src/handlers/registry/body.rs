@@ -133,7 +133,8 @@ fn in_one_pass(expected: ExpectedKind<'_>, format: MediaFormat, body: &[u8]) -> 
         }
         _ => return None,
     };
-    let (inner, object) = (expected.schema.as_struct()?, ordinary.tree.as_object_mut()?);
+    let inner = expected.schema.as_struct()?;
+    let object = ordinary.tree.as_object_mut()?;
     for (name, wanted) in [("apiVersion", &*api_version), ("kind", expected.kind)] {
         match object.get(name) {
             Some(sent) if sent.as_str() == Some(wanted) => {}

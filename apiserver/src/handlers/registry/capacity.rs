@@ -41,14 +41,16 @@ pub(super) fn check(context: &RequestContext, operations: &[WriteOperation]) -> 
             0
         }
     };
-    let (used, added) = (server.store.bytes(), operations.iter().map(cost).sum::<usize>());
+    let used = server.store.bytes();
+    let added = operations.iter().map(cost).sum::<usize>();
     if !server.is_crowded(used + added) {
         return Ok(());
     }
     server.crowded.notify_one();
     let view = server.store.view();
     let limit = server.settings.load().memory_bytes_max;
-    let (mut growth, mut by_namespace) = (0_isize, BTreeMap::<&str, isize>::new());
+    let mut growth = 0_isize;
+    let mut by_namespace = BTreeMap::<&str, isize>::new();
     for operation in operations {
         let replaced = view.entry(operation.key()).map_or(0, |entry| entry.object.cost());
         let change = cost(operation).cast_signed() - replaced.cast_signed();
@@ -92,12 +94,10 @@ fn is_bounded(context: &RequestContext, view: &View, operation: &WriteOperation)
     let WriteOperation::Put(object) = operation else {
         return true;
     };
-    let (
-        Key {
-            resource, namespace, ..
-        },
-        user,
-    ) = (&object.key, &context.user);
+    let Key {
+        resource, namespace, ..
+    } = &object.key;
+    let user = &context.user;
     let is_of_cluster = matches!(&**namespace, "" | "kube-system" | "kube-node-lease")
         || user.is_privileged()
         || user.name == users::CONTROLLER_MANAGER

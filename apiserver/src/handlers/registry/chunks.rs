@@ -51,7 +51,8 @@ pub(super) async fn list(
     items: Vec<Arc<Entry>>,
     meta: &ListMeta,
 ) -> ApiResult<ApiResponse> {
-    let (is_lean, has_lengths) = (lean::is_asked(context, accepted), layout::has_lengths(accepted));
+    let is_lean = lean::is_asked(context, accepted);
+    let has_lengths = layout::has_lengths(accepted);
     let renderer = ObjectRenderer {
         is_lean,
         ..context.renderer(kind, accepted)?
@@ -71,10 +72,8 @@ pub(super) async fn list(
     let encoder = context
         .accepts_gzip()
         .then(|| GzEncoder::new(Vec::new(), Compression::new(1)));
-    let (is_packed, revision) = (
-        encoder.is_some(),
-        kind.translation.is_none().then_some(meta.revision),
-    );
+    let is_packed = encoder.is_some();
+    let revision = kind.translation.is_none().then_some(meta.revision);
     let items = UnsentObjects::new(
         context,
         items,
@@ -149,9 +148,11 @@ impl ChunkedList {
 
     /// The number and the stored size of the objects of the next chunk.
     fn next_size(&self) -> (usize, usize) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for entry in self.items.iter() {
-            (count, bytes) = (count + 1, bytes + entry.object.bytes.len());
+            count = count + 1;
+            bytes = bytes + entry.object.bytes.len();
             if bytes >= CHUNK_BYTES {
                 break;
             }
@@ -166,7 +167,8 @@ impl ChunkedList {
         };
         let mut out = std::mem::take(&mut self.begun);
         out.reserve(bytes + bytes / 8);
-        let (mut entries, mut written) = (self.items.iter().take(count), 0);
+        let mut entries = self.items.iter().take(count);
+        let mut written = 0;
         // Defaults and columns can make an item much larger than it is stored.
         while out.len() < 2 * CHUNK_BYTES
             && let Some(entry) = entries.next()

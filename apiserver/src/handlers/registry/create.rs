@@ -171,7 +171,9 @@ async fn attempt(
     identity: &mut NewObjectIdentity,
     tries: &mut WriteAttempts,
 ) -> ApiResult<CreateOutcome> {
-    let (sub, operation, dry_run) = (Subresource::None, AdmissionOperation::Create, options.dry_run);
+    let sub = Subresource::None;
+    let operation = AdmissionOperation::Create;
+    let dry_run = options.dry_run;
     let subject = WriteAttributes {
         context,
         kind,
@@ -387,7 +389,8 @@ impl NewObjectIdentity {
 /// Makes the write depend on the definition of a custom resource. A request can wait for a webhook while the definition is
 /// deleted. Its object would then stay in the store, and appear again with the next definition of this name.
 fn require_definition(review: &mut PluginRequest<'_>, tree: &Tree) -> ApiResult<()> {
-    let (kind, view) = (review.kind, review.view);
+    let kind = review.kind;
+    let view = review.view;
     if kind.custom.is_none() {
         return Ok(());
     }

@@ -161,7 +161,9 @@ impl DeleteAttempt<'_> {
             old => old?,
         };
         let mut effects = AdmissionEffects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
-        let (sub, operation, dry_run) = (Subresource::None, AdmissionOperation::Delete, options.dry_run);
+        let sub = Subresource::None;
+        let operation = AdmissionOperation::Delete;
+        let dry_run = options.dry_run;
         let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
         if admission == DeleteAdmission::Needed {
             admission::validate(&mut review, &Tree::Null, Some(&old))?;
@@ -254,7 +256,8 @@ fn plan(context: &RequestContext, kind: &ServedKind, old: &Tree, options: &Delet
     {
         let mut options = options.deletion();
         if !context.server.config.switches.collects_garbage {
-            (options.propagation, options.orphan_dependents) = (Some(present_propagation(old)), None);
+            options.propagation = Some(present_propagation(old));
+            options.orphan_dependents = None;
         }
         return deletion::plan(&*kind.strategy, old, options, now);
     }

@@ -88,7 +88,9 @@ async fn delete_each(
     options: &DeleteOptions,
     concurrency: usize,
 ) -> ApiResult<()> {
-    let (mut left, mut running, mut result) = (items.iter(), FuturesUnordered::new(), Ok(()));
+    let mut left = items.iter();
+    let mut running = FuturesUnordered::new();
+    let mut result = Ok(());
     loop {
         while result.is_ok()
             && running.len() < concurrency

@@ -337,7 +337,8 @@ async fn view(
 ) -> ApiResult<(View, bool)> {
     let options = &selection.options;
     if context.query.first("at").is_some() {
-        let (namespace, name) = (selection.namespace.as_deref(), selection.name.as_deref());
+        let namespace = selection.namespace.as_deref();
+        let name = selection.name.as_deref();
         return Ok((
             history::view(context, &selection.resource, namespace, name).await?,
             false,

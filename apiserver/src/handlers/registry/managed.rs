@@ -109,7 +109,8 @@ fn record(
             })
             .filter_map(|other| {
                 let in_version = |tree| context.translated.in_version(kind, other, tree);
-                let (old, wanted) = (in_version(old), in_version(wanted));
+                let old = in_version(old);
+                let wanted = in_version(wanted);
                 Some((other, old?, wanted?))
             })
             .collect()
@@ -143,11 +144,13 @@ fn has_managers_of(kind: &ServedKind, object: &Tree) -> bool {
 /// Keeps the old managedFields if the update changes only timestamps in them, so that nothing is written. Returns whether the objects
 /// are equal now.
 pub(super) fn keep_times(wanted: &mut Tree, old: &Tree) -> bool {
-    let (metadata, before) = (&wanted["metadata"], &old["metadata"]);
+    let metadata = &wanted["metadata"];
+    let before = &old["metadata"];
     if !same_except(wanted, old, "metadata") || !same_except(metadata, before, "managedFields") {
         return false;
     }
-    let (managers, before) = (metadata.get("managedFields"), before.get("managedFields"));
+    let managers = metadata.get("managedFields");
+    let before = before.get("managedFields");
     if managers == before {
         return true;
     }
@@ -170,7 +173,8 @@ fn same_except(one: &Tree, other: &Tree, except: &str) -> bool {
 }
 
 fn same_managers(wanted: &Tree, old: &Tree) -> bool {
-    let (mut wanted, old) = (items(wanted), items(old));
+    let mut wanted = items(wanted);
+    let old = items(old);
     // Only the order by time can differ, so an entry is compared with those of its manager.
     let mut before: BTreeMap<_, Vec<&Tree>> = BTreeMap::new();
     let is_as_long = wanted.len() == old.len();

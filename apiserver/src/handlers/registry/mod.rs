@@ -154,7 +154,8 @@ impl RequestContext {
         } else {
             IncludeObjectPolicy::Metadata
         };
-        let (codec, forms) = (&self.server.codec, &self.server.forms);
+        let codec = &self.server.codec;
+        let forms = &self.server.forms;
         Ok(ObjectRenderer {
             codec,
             forms,

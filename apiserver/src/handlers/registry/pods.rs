@@ -82,7 +82,8 @@ pub(super) async fn bind(
         return Err(ApiError::Plain(field::summary(&errors)));
     }
     let sub = context.info.subresource.as_str();
-    let (operation, dry_run) = (AdmissionOperation::Create, options.dry_run);
+    let operation = AdmissionOperation::Create;
+    let dry_run = options.dry_run;
     let wanted = ask_about(
         WriteAttributes {
             context,
@@ -215,7 +216,9 @@ async fn review_eviction(
     wanted: &mut Tree,
     options: &WriteOptions,
 ) -> ApiResult<()> {
-    let (sub, operation, dry_run) = (Subresource::Eviction, AdmissionOperation::Create, options.dry_run);
+    let sub = Subresource::Eviction;
+    let operation = AdmissionOperation::Create;
+    let dry_run = options.dry_run;
     let subject = WriteAttributes {
         context,
         kind,
@@ -296,10 +299,8 @@ async fn evict_key(
 /// Tells the user who drains a node that the successor of a pod will wait for it.
 fn volume_warning(context: &RequestContext, view: &View, pod: &Tree) -> Option<String> {
     let objects = context.objects(view);
-    let (namespace, node) = (
-        tree::str_at(pod, "metadata.namespace"),
-        tree::str_at(pod, "spec.nodeName"),
-    );
+    let namespace = tree::str_at(pod, "metadata.namespace");
+    let node = tree::str_at(pod, "spec.nodeName");
     let is_built_in = |name: &&str| {
         objects
             .core("persistentvolumeclaims", namespace, name)

@@ -84,7 +84,8 @@ pub(crate) async fn propose(
                     .written(&main.key().resource, &origin.client);
             }
             let _span = context.span("replicate");
-            let (fence, origin) = (context.fence, Some(origin));
+            let fence = context.fence;
+            let origin = Some(origin);
             let transaction = Transaction {
                 preconditions,
                 operations,

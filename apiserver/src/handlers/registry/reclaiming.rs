@@ -10,7 +10,8 @@ use crate::state::context::RequestContext;
 
 /// Whether the write of a Node or a PersistentVolume is one of the steps that `api_objects::directories` describes.
 pub(super) fn deletes_volume(context: &RequestContext, object: &StoredObject) -> bool {
-    let (codec, view) = (&context.server.codec, context.server.store.view());
+    let codec = &context.server.codec;
+    let view = context.server.store.view();
     let old = view
         .entry(&object.key)
         .and_then(|entry| codec.stored_tree(&entry.object).ok());

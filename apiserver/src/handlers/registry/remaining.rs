@@ -42,7 +42,8 @@ impl UnsentObjects {
         other_bytes: usize,
     ) -> ApiResult<Self> {
         let other_bytes = other_bytes + entries.capacity() * size_of::<Arc<Entry>>();
-        let (stored_bytes, count_at) = (stored_bytes(&entries), Instant::now() + COUNT_PAUSE);
+        let stored_bytes = stored_bytes(&entries);
+        let count_at = Instant::now() + COUNT_PAUSE;
         let remaining = Self {
             entries: entries.into(),
             stored_bytes,

@@ -54,7 +54,8 @@ pub(crate) async fn serve(
         let (word, group) = kind.strategy.error_kind();
         return Err(ApiError::invalid(group, word, "", &errors));
     }
-    let (operation, dry_run) = (AdmissionOperation::Create, options.dry_run);
+    let operation = AdmissionOperation::Create;
+    let dry_run = options.dry_run;
     let mut review = ask_about(
         WriteAttributes {
             context,
@@ -116,7 +117,8 @@ async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) 
         plural => {
             let requester = (plural == "selfsubjectaccessreviews").then_some(&*context.user);
             let specification = rbac::specification(review.get("spec").unwrap_or(&Value::Null), requester);
-            let (user, attributes) = (&specification.user, &specification.attributes);
+            let user = &specification.user;
+            let attributes = &specification.attributes;
             let decision = permissions
                 .decide(|authorizer| authorizer.authorize(user, attributes))
                 .await;

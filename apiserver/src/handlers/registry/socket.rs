@@ -123,7 +123,8 @@ async fn send_log(mut socket: UpgradedSocket, in_base64: bool, log: Body) {
         }
     };
     let mut log = log.into_data_stream();
-    let (mut next, mut sent_bytes) = (encoded(Bytes::new()), 0);
+    let mut next = encoded(Bytes::new());
+    let mut sent_bytes = 0;
     loop {
         sent_bytes += next.len() as u64;
         if write(&mut socket, next).await.is_err() {
@@ -184,7 +185,8 @@ async fn write(socket: &mut UpgradedSocket, message: Message) -> Result<(), tung
     } else {
         Data::Binary
     });
-    let (payload, mut header) = (message.into_data(), Vec::new());
+    let payload = message.into_data();
+    let mut header = Vec::new();
     FrameHeader {
         opcode,
         ..FrameHeader::default()

@@ -43,10 +43,13 @@ pub(super) async fn create(
     super::create::check_namespace(context, kind, &mut wanted)?;
     request::default(&mut wanted);
     managed::on_request(context, expected, Subresource::Token, &options, &mut wanted);
-    let (namespace, name) = (context.namespace(), context.info.path_name.as_str());
+    let namespace = context.namespace();
+    let name = context.info.path_name.as_str();
     request::check_names(&wanted, namespace, name).map_err(refused)?;
 
-    let (sub, operation, dry_run) = (Subresource::Token, AdmissionOperation::Create, options.dry_run);
+    let sub = Subresource::Token;
+    let operation = AdmissionOperation::Create;
+    let dry_run = options.dry_run;
     let subject = WriteAttributes {
         context,
         kind,
@@ -68,11 +71,10 @@ pub(super) async fn create(
     let mut effects = AdmissionEffects::default();
     let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     admission::mutate(&mut review, &mut wanted, None)?;
-    let (id, settings) = (
-        clock::uid(&context.server.seams),
-        context.server.settings.load_full(),
-    );
-    let (tokens, extends) = (&settings.tokens, settings.extends_tokens);
+    let id = clock::uid(&context.server.seams);
+    let settings = context.server.settings.load_full();
+    let tokens = &settings.tokens;
+    let extends = settings.extends_tokens;
     let terms = TokenIssueOptions {
         issuer: tokens.issuer(),
         audiences: tokens.audiences(),

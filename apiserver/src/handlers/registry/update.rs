@@ -90,7 +90,8 @@ fn attributes<'a>(
     sub: Subresource,
     options: &WriteOptions,
 ) -> WriteAttributes<'a> {
-    let (operation, dry_run) = (AdmissionOperation::Update, options.dry_run);
+    let operation = AdmissionOperation::Update;
+    let dry_run = options.dry_run;
     WriteAttributes {
         context,
         kind,
@@ -135,7 +136,8 @@ pub(super) fn check_may_create(context: &RequestContext, kind: &ServedKind, sub:
 
 /// Checks that the name in the body is that in the path.
 pub(super) fn check_name(context: &RequestContext, wanted: &Tree) -> ApiResult<()> {
-    let (have, path) = (tree::str_at(wanted, "metadata.name"), &context.info.path_name);
+    let have = tree::str_at(wanted, "metadata.name");
+    let path = &context.info.path_name;
     match have {
         "" => Err(ApiError::BadRequest(format!(
             "the name of the object ({path} based on URL) was undeterminable: name must be provided"
@@ -379,8 +381,10 @@ impl UpdateAttempt<'_> {
         view: &View,
         effects: &mut AdmissionEffects,
     ) -> ApiResult<AdmittedUpdate> {
-        let (context, kind) = (self.context, self.kind);
-        let (operation, dry_run) = (AdmissionOperation::Update, self.options.dry_run);
+        let context = self.context;
+        let kind = self.kind;
+        let operation = AdmissionOperation::Update;
+        let dry_run = self.options.dry_run;
         let mut review = PluginRequest::new(context, kind, self.sub, operation, view, dry_run, effects);
         admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
         owners::deduplicate_admitted(context, &mut wanted);
@@ -436,7 +440,8 @@ impl UpdateAttempt<'_> {
             return Err(other_uid(self.context, self.kind, uid, &self.entry.object.uid));
         }
         let revision = tree::str_at(wanted, "metadata.resourceVersion");
-        let (resource, name) = (&self.kind.group_resource, &self.context.info.path_name);
+        let resource = &self.kind.group_resource;
+        let name = &self.context.info.path_name;
         if !revision.is_empty() {
             let number = parse_uint(revision).map_err(ApiError::Plain)?;
             if number != 0 && number != self.entry.revision.0 {
@@ -483,7 +488,9 @@ impl UpdateAttempt<'_> {
     /// Whether a custom resource is stored in another version, or with other defaults and fields, than its definition now
     /// demands. Clients migrate objects with updates that change nothing.
     fn is_outdated(&self, key: &Key) -> ApiResult<bool> {
-        let (kind, stored, codec) = (self.kind, &self.entry.object, &self.context.server.codec);
+        let kind = self.kind;
+        let stored = &self.entry.object;
+        let codec = &self.context.server.codec;
         if kind.custom.is_none() {
             return Ok(false);
         }

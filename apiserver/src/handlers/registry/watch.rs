@@ -250,7 +250,8 @@ impl WatchServer {
     }
 
     async fn run(&self, start: WatchStart) {
-        let (store, epoch) = (self.context.server.store.clone(), self.context.epoch);
+        let store = self.context.server.store.clone();
+        let epoch = self.context.epoch;
         let reset =
             futures::future::OptionFuture::from(epoch.map(|epoch| Box::pin(store.epoch_ended(epoch))));
         tokio::select! {
@@ -326,7 +327,8 @@ impl WatchServer {
 
     /// The narrowest set of changes in the store that includes all changes for this watch.
     fn interest(&self) -> Interest {
-        let (resource, selection) = (self.kind.stored_as.clone(), &self.selection);
+        let resource = self.kind.stored_as.clone();
+        let selection = &self.selection;
         if let (Some(name), Some(namespace)) = (&selection.name, &selection.namespace) {
             return Interest::Object(Key {
                 resource,
@@ -408,7 +410,8 @@ impl WatchServer {
     }
 
     async fn initial_objects(&self, view: View) -> ApiResult<UnsentObjects> {
-        let (context, selection) = (&self.context, &self.selection);
+        let context = &self.context;
+        let selection = &self.selection;
         if !self.needs_versions() {
             let is_costly = selection.decodes()
                 || context.query.has_long_selectors()

@@ -107,7 +107,8 @@ impl DeletedClaim<'_> {
         reader: &mut HistoryReader,
         key: &Key,
     ) -> ApiResult<ClaimOutcome> {
-        let (name, exists) = (&*key.name, reader.now().entry(key).is_some());
+        let name = &*key.name;
+        let exists = reader.now().entry(key).is_some();
         let view = reader
             .view_at(&[HistoryScope::of(key)], self.revision)
             .map_err(unreadable)?;

@@ -65,7 +65,8 @@ struct ResolvedItem {
 
 /// Commits the items of a request body.
 pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResult<Tree> {
-    let (bodies, mut share) = (&context.server.bodies, context.share());
+    let bodies = &context.server.bodies;
+    let mut share = context.share();
     let body = bodies.receive(&mut share, body, BYTES_MAX).await?;
     // The items wait for their own weights.
     bodies.admit(&mut share, 0).await?;
@@ -98,7 +99,8 @@ async fn commit(context: &RequestContext, items: Vec<GeneratedItem>) -> ApiResul
 }
 
 fn steps(context: &RequestContext, items: Vec<TransactionItem<Bytes>>) -> ApiResult<Vec<ResolvedItem>> {
-    let (mut keys, mut steps) = (BTreeSet::new(), Vec::new());
+    let mut keys = BTreeSet::new();
+    let mut steps = Vec::new();
     for (index, item) in items.into_iter().enumerate() {
         let refusal = |why| format!("nothing was changed: items[{index}] {why}");
         if item.object().len() > bodies::BYTES_MAX {
@@ -122,11 +124,13 @@ async fn run(
     steps: &[ResolvedItem],
     (mut share, body_bytes): (MemoryShare, usize),
 ) -> ApiResult<Tree> {
-    let (bodies, dry_run) = (&context.server.bodies, is_dry_run(&context.query)?);
+    let bodies = &context.server.bodies;
+    let dry_run = is_dry_run(&context.query)?;
     for _ in 0..ATTEMPTS_MAX {
         let mut staging = TransactionStaging::new(linearizable(context).await?, dry_run);
         staging.keeps_managers = steps.iter().all(|step| step.links.is_some());
-        let (staging, mut staged_bytes) = (Arc::new(staging), 0);
+        let staging = Arc::new(staging);
+        let mut staged_bytes = 0;
         for step in steps {
             step.stage(context, &staging).await?;
             staging.pin(step.key.clone());
@@ -151,10 +155,8 @@ async fn run(
             return Ok(report(steps, &staging, &entries, Some(last.0)));
         }
     }
-    let (resource, text) = (
-        crate::resources::status::GroupResource::new("", "transactions"),
-        "other writers keep changing its objects",
-    );
+    let resource = crate::resources::status::GroupResource::new("", "transactions");
+    let text = "other writers keep changing its objects";
     Err(ApiError::conflict(
         &resource,
         "",
@@ -174,7 +176,8 @@ fn report(
         .map(|entry| (&entry.object.key, entry.revision))
         .collect();
     let item = |ResolvedItem { item, kind, key, .. }: &ResolvedItem| {
-        let (before, after) = (staging.base().entry(key), staged.entry(key));
+        let before = staging.base().entry(key);
+        let after = staged.entry(key);
         let result = match (before, after) {
             _ if matches!(item, TransactionItem::Delete(_)) => "deleted",
             (None, _) => "created",
@@ -247,10 +250,8 @@ impl ResolvedItem {
 
     /// The size of the object, if this step has changed it.
     fn written_bytes(&self, staging: &TransactionStaging) -> usize {
-        let (view, before) = (
-            staging.view(),
-            staging.base().entry(&self.key).map(|entry| entry.revision),
-        );
+        let view = staging.view();
+        let before = staging.base().entry(&self.key).map(|entry| entry.revision);
         view.entry(&self.key)
             .filter(|entry| Some(entry.revision) != before)
             .map_or(0, |entry| entry.object.bytes.len())
@@ -274,9 +275,8 @@ impl ResolvedItem {
         let Some(links) = self.links.as_ref().filter(|links| !links.is_empty()) else {
             return Ok(self.item.object().clone());
         };
-        let (staged, lost) = (staging.view(), || {
-            ApiError::Internal(format!("cannot link {}", self.name()))
-        });
+        let staged = staging.view();
+        let lost = || ApiError::Internal(format!("cannot link {}", self.name()));
         let mut object: Tree = serde_json::from_slice(self.item.object()).map_err(|_| lost())?;
         links
             .iter()
@@ -354,10 +354,8 @@ impl ResolvedItem {
             path += &format!("/namespaces/{}", percent::component(&self.key.namespace));
         }
         path += &format!("/{}", resource.plural);
-        let (one, query) = (
-            format!("{path}/{}", percent::component(&self.key.name)),
-            &context.query,
-        );
+        let one = format!("{path}/{}", percent::component(&self.key.name));
+        let query = &context.query;
         let manager = query
             .first("fieldManager")
             .map_or_else(|| context.user_agent_manager(), Into::into);

@@ -60,8 +60,10 @@ pub(crate) async fn revert(context: &RequestContext) -> ApiResult<Tree> {
                 let mut report = outcome?;
                 report["from"] = json!({"revision": from.0, "exists": true});
                 report["to"] = json!({"revision": to.0, "exists": true});
-                (report["fields"], report["warnings"]) = (Tree::Array(fields.listed), json!(warnings));
-                (report["moreFields"], report["plan"]) = (json!(fields.more), json!(parts));
+                report["fields"] = Tree::Array(fields.listed);
+                report["warnings"] = json!(warnings);
+                report["moreFields"] = json!(fields.more);
+                report["plan"] = json!(parts);
                 return Ok(report);
             }
         }
@@ -83,7 +85,8 @@ pub(super) fn addressed(context: &RequestContext) -> ApiResult<(&ServedKind, Key
 }
 
 fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<RevertPlan> {
-    let ((kind, key), codec) = (addressed(context)?, &context.server.codec);
+    let (kind, key) = addressed(context)?;
+    let codec = &context.server.codec;
     let get = RequestAttributes::resource("get", &kind.resource.group, &kind.resource.plural);
     let reach = ReadableRevisions::of(
         context,
@@ -119,7 +122,8 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
             return Err(refusal("it has changed since the preview; repeat the preview"));
         }
     }
-    let ((then, earlier), keys) = (version(to)?, [key.clone()].into());
+    let (then, earlier) = version(to)?;
+    let keys = [key.clone()].into();
     let selection = RestorationScope {
         way: RestoreMode::Revert,
         named: (kind, &key),
@@ -141,7 +145,8 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
         "metadata.resourceVersion",
         entry.revision.to_string(),
     );
-    let (to, replaces) = (then.revision(), (!fields.listed.is_empty()).then_some(from));
+    let to = then.revision();
+    let replaces = (!fields.listed.is_empty()).then_some(from);
     let (mut parts, of_images) =
         sources::images_of(context, reader, (&key, &object), (RestoreCommand::Revert, to))?;
     parts.insert(0, sources::objects_part(reader, to, replaces)?);

@@ -98,7 +98,8 @@ impl ImagesAtRevision<'_> {
     }
 
     fn records(&self, context: &RequestContext, view: &View) -> ApiResult<BTreeMap<Key, PushedImageRecord>> {
-        let (prefix, mut found) = (images::prefix(self.namespace), BTreeMap::new());
+        let prefix = images::prefix(self.namespace);
+        let mut found = BTreeMap::new();
         let maps = view.list(CONFIG_MAPS, Some(SYSTEM), Some((SYSTEM, &prefix)));
         for entry in maps.take_while(|entry| entry.object.key.name.starts_with(&prefix)) {
             let record = PushedImageRecord::of(&context.server.codec.stored_tree(&entry.object)?);
@@ -172,16 +173,15 @@ pub(super) fn data_of(
     claim: &Key,
     volume: &Tree,
 ) -> Option<DataChoice> {
-    let (name, lineage) = (
-        VolumeName::new(tree::str_at(volume, "metadata.name")),
-        DatasetLineage::of(volume)?,
-    );
+    let name = VolumeName::new(tree::str_at(volume, "metadata.name"));
+    let lineage = DatasetLineage::of(volume)?;
     let node_of = |host: &str| {
         let mut nodes = now.list("nodes", None, None);
         let node = nodes.find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))?;
         context.server.codec.stored_tree(&node.object).ok()
     };
-    let (claim, present) = (claim.name.to_string(), CurrentVolume::Deleted(lineage));
+    let claim = claim.name.to_string();
+    let present = CurrentVolume::Deleted(lineage);
     let states = VolumeStates {
         claim,
         name,

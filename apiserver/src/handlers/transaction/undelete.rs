@@ -76,7 +76,8 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
         let continuing = continues.then(|| reach::continuing(context, revision));
         let error = match commit(continuing.as_ref().unwrap_or(context), objects).await {
             Ok(mut report) => {
-                (report["revision"], report["warnings"]) = (json!(revision.0), json!(warnings));
+                report["revision"] = json!(revision.0);
+                report["warnings"] = json!(warnings);
                 report["plan"] = json!(parts);
                 return Ok(report);
             }
@@ -97,7 +98,8 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
 
 /// While another namespace writes much, the history removes files that are being read, or is still saving their deletions.
 async fn read(context: &RequestContext) -> ApiResult<RestoreSet> {
-    let (past, mut attempts) = (context.server.store.past(), 0);
+    let past = context.server.store.past();
+    let mut attempts = 0;
     loop {
         let oldest = past.oldest();
         let found = history::read(context, |context, reader| match reader.include_deletions() {
@@ -115,7 +117,9 @@ async fn read(context: &RequestContext) -> ApiResult<RestoreSet> {
 
 fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<RestoreSet> {
     let (kind, key) = super::revert::addressed(context)?;
-    let (resource, namespace, name) = (&*key.resource, &*key.namespace, &*key.name);
+    let resource = &*key.resource;
+    let namespace = &*key.namespace;
+    let name = &*key.name;
     let reach = ReadableRevisions::of(
         context,
         reader,
@@ -198,7 +202,8 @@ fn is_repeated(
     let Some(entry) = reader.now().get(key) else {
         return Ok(false);
     };
-    let (resource, name) = (kind.group_resource.clone(), key.name.to_string());
+    let resource = kind.group_resource.clone();
+    let name = key.name.to_string();
     if context.server.codec.deleted(&entry.object)?.is_some() {
         return Err(ApiError::BeingDeleted { resource, name });
     }
@@ -224,7 +229,8 @@ fn before_deletion(
     reach: &ReadableRevisions,
     key: &Key,
 ) -> ApiResult<Option<Revision>> {
-    let (mut found, mut written) = (None::<HistoryRecord>, None::<Revision>);
+    let mut found = None::<HistoryRecord>;
+    let mut written = None::<Revision>;
     let mut visit = |record: &HistoryRecord| {
         // Of the time before its oldest state, the history has only some changes.
         if written.is_some_and(|written| written != record.revision) {
@@ -236,7 +242,8 @@ fn before_deletion(
         let Some(previous) = record.previous()?.filter(|_| record.kind != ChangeKind::Created) else {
             return Ok(false);
         };
-        (found, written) = (Some(record.clone()), Some(previous.revision));
+        found = Some(record.clone());
+        written = Some(previous.revision);
         Ok(context
             .server
             .codec
@@ -304,7 +311,8 @@ fn resources(
         .unwrap_or_default();
     let known: BTreeSet<Arc<str>> = resources.iter().cloned().collect();
     for Entry { object, .. } in then.list(DEFINITIONS, None, None).map(Arc::as_ref) {
-        let (name, present) = (&object.key.name, reader.now().entry(&object.key));
+        let name = &object.key.name;
+        let present = reader.now().entry(&object.key);
         let is_global = context
             .catalog
             .stored_as(name)
@@ -401,16 +409,15 @@ impl RestoreSet {
         reader: &mut HistoryReader,
         namespace: &Entry,
     ) -> ApiResult<()> {
-        let (StoredObject { key, uid, .. }, revision) = (&namespace.object, self.revision);
-        let (images, exists) = (
-            ImagesAtRevision {
-                namespace: &key.name,
-                uid,
-                revision,
-                used: None,
-            },
-            reader.now().entry(key).is_some(),
-        );
+        let StoredObject { key, uid, .. } = &namespace.object;
+        let revision = self.revision;
+        let images = ImagesAtRevision {
+            namespace: &key.name,
+            uid,
+            revision,
+            used: None,
+        };
+        let exists = reader.now().entry(key).is_some();
         for (own, image) in images.choose(context, reader, RestoreCommand::Undelete)? {
             self.parts.push(image.part(&key.name));
             self.warnings.extend(image.warning(&key.name, revision.0));
@@ -445,14 +452,12 @@ impl RestoreSet {
         reader: &mut HistoryReader,
         set: &Entry,
     ) -> ApiResult<()> {
-        let (
-            Key {
-                namespace,
-                name: set_name,
-                ..
-            },
-            codec,
-        ) = (&set.object.key, &context.server.codec);
+        let Key {
+            namespace,
+            name: set_name,
+            ..
+        } = &set.object.key;
+        let codec = &context.server.codec;
         let Some(kind) = context.catalog.stored_as(CLAIMS) else {
             return Ok(());
         };
@@ -462,10 +467,8 @@ impl RestoreSet {
             name: None,
         };
         let view = reader.view_at(&[scope], self.revision).map_err(unreadable)?;
-        let (view, set) = (
-            view.ok_or_else(|| too_old(reader, CLAIMS))?,
-            codec.stored_tree(&set.object)?,
-        );
+        let view = view.ok_or_else(|| too_old(reader, CLAIMS))?;
+        let set = codec.stored_tree(&set.object)?;
         for entry in view.list(CLAIMS, Some(namespace), None) {
             let name = &*entry.object.key.name;
             if !restoration::is_claim_of(&set, name) || codec.deleted(&entry.object)?.is_some() {
@@ -509,10 +512,8 @@ impl RestoreSet {
             .iter()
             .map(|entry| (entry.object.key.clone(), Some(entry.clone())))
             .collect();
-        let (then, keys) = (
-            View::default().rewritten(self.revision, &versions),
-            versions.into_keys().collect(),
-        );
+        let then = View::default().rewritten(self.revision, &versions);
+        let keys = versions.into_keys().collect();
         let selection = RestorationScope {
             way: RestoreMode::Undelete,
             named,
@@ -546,7 +547,9 @@ impl RestoreSet {
         (entry, mut object): (&Entry, Tree),
         returning: &BTreeSet<&str>,
     ) -> ApiResult<()> {
-        let (key, mut warnings, mut volume) = (&entry.object.key, Vec::new(), None);
+        let key = &entry.object.key;
+        let mut warnings = Vec::new();
+        let mut volume = None;
         let links = self.link_owners(&mut object, returning, &mut warnings);
         match &*key.resource {
             "persistentvolumes" => warnings.extend(claims::renew_volume(context, reader.now(), &mut object)?),

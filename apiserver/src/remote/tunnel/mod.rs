@@ -137,10 +137,8 @@ impl AgentTunnels {
         let Ok((sender, connection)) = builder.handshake(tunnel).await else {
             return;
         };
-        let (streams, replaced) = (
-            Arc::new(Semaphore::new(STREAMS_MAX as usize)),
-            CancellationToken::new(),
-        );
+        let streams = Arc::new(Semaphore::new(STREAMS_MAX as usize));
+        let replaced = CancellationToken::new();
         let _registration = TunnelGuard {
             tunnels: self,
             node,

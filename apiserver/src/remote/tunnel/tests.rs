@@ -23,7 +23,8 @@ async fn agent(name: u8) -> SocketAddr {
 
 /// Opens the tunnel of a node. Returns the tasks of the server and of the node.
 async fn connect(tunnels: &Arc<AgentTunnels>, node: &'static str, agent: SocketAddr) -> [JoinHandle<()>; 2] {
-    let ((near, far), held) = (tokio::io::duplex(64 << 10), tunnels.clone());
+    let (near, far) = tokio::io::duplex(64 << 10);
+    let held = tunnels.clone();
     let server = tokio::spawn(async move { held.hold(node, TokioIo::new(near)).await });
     let serving = serve(TokioIo::new(far), agent);
     let ends = [server, tokio::spawn(async { drop(serving.await) })];
@@ -56,7 +57,8 @@ async fn a_node_has_one_tunnel_and_its_newest_counts() {
 
 #[tokio::test]
 async fn a_stream_leads_to_the_agent_whatever_it_asks_for() {
-    let ((near, far), other) = (tokio::io::duplex(4096), agent(2).await);
+    let (near, far) = tokio::io::duplex(4096);
+    let other = agent(2).await;
     tokio::spawn(serve(TokioIo::new(far), agent(1).await));
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
     let (mut sender, connection) = handshake.await.unwrap();
@@ -79,7 +81,8 @@ async fn a_stream_leads_to_the_agent_whatever_it_asks_for() {
 
 #[tokio::test]
 async fn the_number_of_streams_is_limited() {
-    let (tunnels, mut streams) = (Arc::new(AgentTunnels::default()), Vec::new());
+    let tunnels = Arc::new(AgentTunnels::default());
+    let mut streams = Vec::new();
     connect(&tunnels, "a", agent(1).await).await;
     for _ in 0..STREAMS_MAX {
         streams.push(tunnels.open("a").await.unwrap());
@@ -95,7 +98,9 @@ async fn a_stream_without_a_reader_stops_its_writer_and_no_other_stream() {
     const BUFFERED_MAX: usize = 128 << 20;
     let tunnels = Arc::new(AgentTunnels::default());
     connect(&tunnels, "a", agent(1).await).await;
-    let (mut stalled, piece, mut written) = (tunnels.open("a").await.unwrap(), vec![7; 64 << 10], 0);
+    let mut stalled = tunnels.open("a").await.unwrap();
+    let piece = vec![7; 64 << 10];
+    let mut written = 0;
     while let Ok(count) = tokio::time::timeout(Duration::from_millis(200), stalled.write(&piece)).await {
         written += count.unwrap();
         assert!(written < BUFFERED_MAX, "the tunnel has accepted {written} bytes");
@@ -108,7 +113,8 @@ async fn a_stream_without_a_reader_stops_its_writer_and_no_other_stream() {
 
 #[tokio::test(start_paused = true)]
 async fn both_ends_give_up_a_silent_tunnel() {
-    let (tunnels, (near, _silent_node)) = (AgentTunnels::default(), tokio::io::duplex(4096));
+    let tunnels = AgentTunnels::default();
+    let (near, _silent_node) = tokio::io::duplex(4096);
     tunnels.hold("a", TokioIo::new(near)).await;
     assert!(!tunnels.has("a"));
 

@@ -139,12 +139,16 @@ impl ServedKind {
 
     /// A version of a custom resource.
     pub fn custom(objects: Arc<CustomStrategy>) -> Self {
-        let (definition, version) = (&objects.definition, objects.version());
-        let (group, storage) = (&definition.group, &definition.versions[definition.storage]);
+        let definition = &objects.definition;
+        let version = objects.version();
+        let group = &definition.group;
+        let storage = &definition.versions[definition.storage];
         let stored_version = format!("{group}/{}", storage.name);
         let mut subresources = Vec::new();
         if version.scale.is_some() {
-            let (kind_group, kind_version, kind) = ("autoscaling", "v1", Cow::Borrowed("Scale"));
+            let kind_group = "autoscaling";
+            let kind_version = "v1";
+            let kind = Cow::Borrowed("Scale");
             subresources.push(SubresourceInfo {
                 name: "scale",
                 kind_group,
@@ -491,7 +495,8 @@ impl Catalog {
         let kinds: Vec<&ServedKind> = match &kind.custom {
             Some(custom) => {
                 let versions = custom.definition.versions.iter().filter(|version| version.served);
-                let (group, plural) = (&kind.resource.group, &kind.resource.plural);
+                let group = &kind.resource.group;
+                let plural = &kind.resource.plural;
                 versions
                     .filter_map(|version| self.find(group, &version.name, plural))
                     .chain(&kind.unserved)

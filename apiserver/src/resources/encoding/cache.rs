@@ -62,7 +62,8 @@ impl<K: Hash + Eq + Copy, V: Clone + CacheWeight> ShardedCache<K, V> {
     /// The value of a key, computed if they are not cached. Keys are distributed over the shards by their revision.
     pub(crate) fn get<E>(&self, revision: u64, key: K, make: impl FnOnce() -> Result<V, E>) -> Result<V, E> {
         if let Some(entry) = self.shard(revision).entries.get_mut(&key) {
-            (entry.used, entry.is_recent) = (true, true);
+            entry.used = true;
+            entry.is_recent = true;
             return Ok(entry.value.clone());
         }
         // Computed without the lock: two concurrent requests both compute it, and one result is kept.
@@ -165,7 +166,8 @@ mod tests {
     /// The forms of deleted objects stayed until the cache was full.
     #[test]
     fn only_entries_in_use_outlive_two_sweeps() {
-        let (cache, mut made) = (ShardedCache::new(usize::MAX), 0);
+        let cache = ShardedCache::new(usize::MAX);
+        let mut made = 0;
         for key in 1..100 {
             get(&cache, key, &mut made);
             get(&cache, 0, &mut made);

@@ -41,7 +41,8 @@ fn is_pretty(accepted: AcceptedMedia) -> bool {
 impl ListLayout {
     /// `items_bytes` is the sum of [`item_bytes`], if the list [has lengths](has_lengths).
     pub(crate) fn new(renderer: ObjectRenderer<'_>, meta: &ListMeta, items_bytes: usize) -> ApiResult<Self> {
-        let (frame, accepted) = (renderer.list_frame(false, meta)?, renderer.accepted);
+        let frame = renderer.list_frame(false, meta)?;
+        let accepted = renderer.accepted;
         if has_lengths(accepted) {
             let (head, tail) = protobuf::around_items(
                 renderer.kind,
@@ -88,7 +89,8 @@ impl ListLayout {
         entry: &Entry,
         out: &mut Vec<u8>,
     ) -> ApiResult<()> {
-        let (content, accepted) = (ResponseContent::Entry(entry, entry.revision), renderer.accepted);
+        let content = ResponseContent::Entry(entry, entry.revision);
+        let accepted = renderer.accepted;
         let is_first = self.head.take().map(|head| out.extend(head)).is_some();
         if has_lengths(accepted) {
             protobuf::item(&renderer.item_message(content)?, out);

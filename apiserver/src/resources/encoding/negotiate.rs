@@ -314,7 +314,8 @@ mod tests {
     /// A leading blank changes no range, and keeps `first_format` from reading the header.
     #[test]
     fn the_first_format_is_the_one_that_sorting_finds() {
-        let (json, protobuf) = (MediaFormat::Json.media_type(), MediaFormat::Protobuf.media_type());
+        let json = MediaFormat::Json.media_type();
+        let protobuf = MediaFormat::Protobuf.media_type();
         let ends = [
             "",
             "x",

@@ -98,7 +98,8 @@ pub fn status(tree: &Tree) -> Bytes {
 /// An object that is not stored (a scale, a status, metadata alone), in the envelope of its kind.
 pub fn named(tree: &Tree) -> Bytes {
     let text = |name: &str| tree.get(name).and_then(Tree::as_str).unwrap_or_default();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let api_version = text("apiVersion");
+    let kind = text("kind");
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let definition = match kind {
         "Status" => return status(tree),

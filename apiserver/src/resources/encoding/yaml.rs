@@ -290,15 +290,18 @@ pub(super) fn sorted<T>(mut items: Vec<T>, key: &dyn Fn(&T) -> &str) -> Vec<T> {
 
 /// Natural order of keys: numbers by value, letters after other characters.
 fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
-    let (a_chars, b_chars): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
+    let a_chars: Vec<char> = a.chars().collect();
+    let b_chars: Vec<char> = b.chars().collect();
     let mut digits = false;
     for at in 0..a_chars.len().min(b_chars.len()) {
-        let (x, y) = (a_chars[at], b_chars[at]);
+        let x = a_chars[at];
+        let y = b_chars[at];
         if x == y {
             digits = x.is_ascii_digit();
             continue;
         }
-        let (x_letter, y_letter) = (x.is_alphabetic(), y.is_alphabetic());
+        let x_letter = x.is_alphabetic();
+        let y_letter = y.is_alphabetic();
         if x_letter && y_letter {
             return x.cmp(&y);
         }
@@ -315,7 +318,8 @@ fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
                 .take_while(|c| c.is_ascii_digit())
                 .collect::<String>()
         };
-        let (p, q) = (number(&a_chars), number(&b_chars));
+        let p = number(&a_chars);
+        let q = number(&b_chars);
         let by_value = p.parse::<u64>().unwrap_or(0).cmp(&q.parse::<u64>().unwrap_or(0));
         return by_value.then(p.len().cmp(&q.len())).then(x.cmp(&y));
     }

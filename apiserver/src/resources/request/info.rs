@@ -69,7 +69,9 @@ pub fn parse(method: &str, path: &str, query: &QueryParams) -> RequestInfo {
 /// The parts between the slashes of a path, without the slashes at its ends.
 fn segments(path: &str) -> Vec<&str> {
     // The longest path of a resource has nine.
-    let (path, mut parts, mut start) = (path.trim_matches('/'), Vec::with_capacity(9), 0);
+    let path = path.trim_matches('/');
+    let mut parts = Vec::with_capacity(9);
+    let mut start = 0;
     for end in memchr::memchr_iter(b'/', path.as_bytes()) {
         parts.push(&path[start..end]);
         start = end + 1;
@@ -201,10 +203,8 @@ mod tests {
                     .collect::<Vec<_>>()
                     .join("/")
             };
-            let (version, resource) = (
-                join(&info.group, &info.version),
-                join(&info.resource, &info.subresource),
-            );
+            let version = join(&info.group, &info.version);
+            let resource = join(&info.resource, &info.subresource);
             format!(
                 "{} {version} ns={} {resource} {}",
                 info.verb, info.namespace, info.name

@@ -268,7 +268,8 @@ fn check_options(mut tree: Tree, schema: Option<&'static schema::Schema>) -> Api
             .unwrap_or_default()
             .to_owned()
     };
-    let (kind, version) = (text("kind"), text("apiVersion"));
+    let kind = text("kind");
+    let version = text("apiVersion");
     if !kind.is_empty() && kind != "DeleteOptions" {
         let version = if version.is_empty() { "v1" } else { &version };
         return Err(ApiError::BadRequest(format!(
@@ -325,14 +326,13 @@ impl ListOptions {
         let limit = integer("limit")?.unwrap_or(0).max(0);
         let timeout_seconds = integer("timeoutSeconds")?;
         let mut initial_events = query.optional_flag("sendInitialEvents");
-        let (revision, resume) = (
-            query.text("resourceVersion").to_owned(),
-            query.text("continue").to_owned(),
-        );
+        let revision = query.text("resourceVersion").to_owned();
+        let resume = query.text("continue").to_owned();
         let mut raw = query.text("resourceVersionMatch");
         if watch && initial_events.is_none() && raw.is_empty() && matches!(revision.as_str(), "" | "0") {
             // A watch without a resourceVersion has always sent the current objects first.
-            (initial_events, raw) = (Some(true), "NotOlderThan");
+            initial_events = Some(true);
+            raw = "NotOlderThan";
         }
         let errors = if watch {
             watch_errors(raw, initial_events, &resume)

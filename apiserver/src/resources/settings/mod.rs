@@ -284,10 +284,8 @@ fn port_range(value: &str) -> Result<(u16, u16), &'static str> {
 /// Built-in resources must exist. Custom ones may be defined later.
 fn resources(value: &str) -> Result<BTreeSet<String>, String> {
     let check = |name: &str| {
-        let (known, group) = (
-            kinds::resource::catalogue(),
-            name.split_once('.').map_or("", |(_, group)| group),
-        );
+        let known = kinds::resource::catalogue();
+        let group = name.split_once('.').map_or("", |(_, group)| group);
         let is_custom = group.contains('.') && known.iter().all(|resource| resource.group != group);
         match is_custom || known.iter().any(|resource| resource.stored_as == name) {
             true => Ok(name.to_owned()),

@@ -55,10 +55,8 @@ impl PodSecuritySettings {
         if !written.api_version.iter().all(is_known) || written.kind.is_some_and(|kind| kind != KIND) {
             return Err(format!("apiVersion and kind must be {GROUP}/v1 and {KIND}"));
         }
-        let (defaults, exemptions) = (
-            written.defaults.unwrap_or_default(),
-            written.exemptions.unwrap_or_default(),
-        );
+        let defaults = written.defaults.unwrap_or_default();
+        let exemptions = written.exemptions.unwrap_or_default();
         let exempt = |list: &str| {
             let mut names = BTreeSet::new();
             for name in exemptions.get(list).into_iter().flatten().flatten() {

@@ -111,7 +111,8 @@ impl StorageCodec {
         if printed.is_canonical {
             self.recent.add(&printed.bytes);
         }
-        let (version, attributes) = (kind.stored.api_version.clone(), attributes(kind, tree, &stored));
+        let version = kind.stored.api_version.clone();
+        let attributes = attributes(kind, tree, &stored);
         Ok(self.sealed(printed.into_object(key, version, &stored, attributes)))
     }
 
@@ -151,10 +152,8 @@ impl StorageCodec {
 
     /// The same object, encrypted as a new one would be.
     pub fn resealed(&self, object: &StoredObject) -> ApiResult<StoredObject> {
-        let (bytes, start) = (
-            Bytes::copy_from_slice(&self.plain(object)?),
-            object.revision_at - 1,
-        );
+        let bytes = Bytes::copy_from_slice(&self.plain(object)?);
+        let start = object.revision_at - 1;
         let mut rest =
             serde_json::Deserializer::from_slice(&bytes[start as usize..]).into_iter::<IgnoredAny>();
         rest.next()
@@ -215,7 +214,8 @@ impl StorageCodec {
     /// stored, which tells it apart from an object that was stored in the version of `kind`.
     pub fn converted(&self, kind: &ServedKind, entry: &Entry, tree: &Tree) -> Entry {
         let prefix = crate::resources::catalog::prefix(&kind.resource.kind, &kind.api_version);
-        let (key, version) = (entry.object.key.clone(), entry.object.version.clone());
+        let key = entry.object.key.clone();
+        let version = entry.object.version.clone();
         let object =
             PrintedObject::of(&prefix, tree).into_object(key, version, tree, attributes(kind, tree, tree));
         Entry::new(object, entry.revision, entry.created)
@@ -455,10 +455,8 @@ impl StorageCodec {
     ) -> ApiResult<()> {
         match content {
             ResponseContent::Entry(entry, revision) if is_plain(kind, entry) && !self.is_too_deep(entry) => {
-                let (at, end) = (
-                    entry.object.revision_at as usize,
-                    entry.object.metadata.end as usize,
-                );
+                let at = entry.object.revision_at as usize;
+                let end = entry.object.metadata.end as usize;
                 out.push(b'{');
                 write_revision(revision, out);
                 entry.object.bytes.append_to(at..end, out);

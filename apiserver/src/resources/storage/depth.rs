@@ -17,13 +17,18 @@ pub(crate) fn is_excessive(json: &[u8]) -> bool {
 
 /// Parses an object for which [`is_excessive`] holds.
 pub(crate) fn truncated(json: &[u8]) -> Result<Tree, serde_json::Error> {
-    let (mut kept, mut from) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut from = 0;
     // The start of the present map or list of the last level, and whether it contains another one.
-    let (mut start, mut is_cut) = (0, false);
+    let mut start = 0;
+    let mut is_cut = false;
     for (at, level) in brackets(json).filter(|(_, level)| *level >= OBJECT.depth) {
         match json[at] {
             _ if level > OBJECT.depth => is_cut = true,
-            b'{' | b'[' => (start, is_cut) = (at, false),
+            b'{' | b'[' => {
+                start = at;
+                is_cut = false;
+            }
             _ if is_cut => {
                 kept.extend_from_slice(&json[from..=start]);
                 from = at;
@@ -50,7 +55,8 @@ pub(crate) fn loses_content(json: &[u8]) -> bool {
 
 /// The positions of the brackets outside of texts, each with the level of its map or list. The root has level 1.
 fn brackets(json: &[u8]) -> impl Iterator<Item = (usize, usize)> {
-    let (mut bytes, mut level) = (json.iter().enumerate(), 0_usize);
+    let mut bytes = json.iter().enumerate();
+    let mut level = 0_usize;
     std::iter::from_fn(move || {
         loop {
             match bytes.next()? {
@@ -93,7 +99,8 @@ mod tests {
 
     #[test]
     fn only_what_is_too_deep_is_left_out() {
-        let (fits, deep) = (nested(OBJECT.depth - 1), nested(100_000));
+        let fits = nested(OBJECT.depth - 1);
+        let deep = nested(100_000);
         let json = format!(r#"{{"metadata":{{"name":"a"}},"deep":{deep},"fits":{fits}}}"#);
         let tree = truncated(json.as_bytes()).expect("JSON");
         assert_eq!(TreeSize::of(&tree).depth, OBJECT.depth);

@@ -30,7 +30,9 @@ pub(super) struct PrintedObject {
 impl PrintedObject {
     /// Prints a tree after `prefix`, which ends with the key of the metadata.
     pub(super) fn of(prefix: &str, tree: &Tree) -> Self {
-        let (mut metadata, mut outline, mut is_canonical) = (0..0, TreeOutline::default(), false);
+        let mut metadata = 0..0;
+        let mut outline = TreeOutline::default();
+        let mut is_canonical = false;
         let Ok(bytes) = exact::bytes(|out| {
             out.extend_from_slice(prefix.as_bytes());
             let mut printer = JsonPrinter::new(out);
@@ -41,7 +43,8 @@ impl PrintedObject {
                 printer.member(key, value, 1);
             }
             printer.out.push(b'}');
-            (outline, is_canonical) = (printer.outline, !printer.has_negative_zero);
+            outline = printer.outline;
+            is_canonical = !printer.has_negative_zero;
             Ok::<_, Infallible>(())
         });
         Self {

@@ -112,10 +112,8 @@ impl StoredObjectView<'_> {
         if let Some(driver) = text(&volume["csi"]["driver"]) {
             return Some(driver);
         }
-        let (namespace, pod_name) = (
-            text(&pod["metadata"]["namespace"])?,
-            text(&pod["metadata"]["name"])?,
-        );
+        let namespace = text(&pod["metadata"]["namespace"])?;
+        let pod_name = text(&pod["metadata"]["name"])?;
         let own = || {
             let name = volume["ephemeral"]
                 .is_object()

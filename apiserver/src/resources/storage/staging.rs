@@ -113,7 +113,8 @@ impl TransactionStaging {
             .map(pin)
             .chain(staged.required.iter().cloned())
             .collect();
-        let (mut operations, mut written) = (std::mem::take(&mut staged.operations), BTreeSet::new());
+        let mut operations = std::mem::take(&mut staged.operations);
+        let mut written = BTreeSet::new();
         operations.reverse();
         operations.retain(|operation| {
             let has_effect =

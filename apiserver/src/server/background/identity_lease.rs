@@ -48,7 +48,8 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
     let client = server.client(user, COMPONENT);
     let name = name(&server.config.identity);
     let holder = format!("{name}_{}", clock::uid(&server.seams));
-    let (mut held, mut checked) = (None, None);
+    let mut held = None;
+    let mut checked = None;
     loop {
         held = renew(&server, &client, &name, &holder, held).await;
         compare_webhooks(&server, &client).await;
@@ -200,7 +201,9 @@ async fn ask(client: &LoopbackClient, request: http::request::Builder, body: &Tr
 /// The name of the Lease, as upstream's: `apiserver-` and the first 16 bytes of the hash of the identity in base 32.
 fn name(identity: &str) -> String {
     let digest = Sha256::digest(identity);
-    let (mut text, mut bits, mut count) = (String::from("apiserver-"), 0_u32, 0);
+    let mut text = String::from("apiserver-");
+    let mut bits = 0_u32;
+    let mut count = 0;
     for byte in &digest[..16] {
         bits = bits << 8 | u32::from(*byte);
         count += 8;

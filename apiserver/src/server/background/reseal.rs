@@ -46,7 +46,8 @@ pub(crate) async fn all(server: &ApiServerState) -> ApiResult<usize> {
 }
 
 fn next(server: &ApiServerState, stale: &mut Vec<Key>) -> ApiResult<Option<Transaction>> {
-    let (view, mut bytes) = (server.store.view(), 0);
+    let view = server.store.view();
+    let mut bytes = 0;
     let mut transaction = Transaction {
         origin: server.origin("encrypt"),
         ..Transaction::default()

@@ -51,7 +51,8 @@ async fn mark_range_ready(server: &ApiServerState) -> ApiResult<()> {
     if !tree::list_at(&old, "status.conditions").is_empty() {
         return Ok(());
     }
-    let (mut range, now) = (old.clone(), clock::now(&server.seams));
+    let mut range = old.clone();
+    let now = clock::now(&server.seams);
     let ready = json!({
         "type": "Ready", "status": "True", "lastTransitionTime": clock::seconds(now),
         "reason": "", "message": "Kubernetes default Service CIDR is ready",

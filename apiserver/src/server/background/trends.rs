@@ -29,7 +29,8 @@ async fn sample_server(server: &ApiServerState) {
     loop {
         sleep(Duration::from_secs(SERVER_SECONDS)).await;
         let (began, earlier, first) = std::mem::replace(&mut last, read());
-        let ((now, totals, revision), view) = (&last, server.store.view());
+        let (now, totals, revision) = &last;
+        let view = server.store.view();
         let elapsed = *now - began;
         server.metrics.trends.add_server(ServerSample {
             time: clock::now(&server.seams).as_second(),

@@ -277,8 +277,10 @@ impl RequestRecord {
         failure: Option<Tree>,
         panicked: bool,
     ) -> ApiResponse {
-        let (code, ended) = (reply.status().as_u16(), self.server.seams.clock.now());
-        let (granted, share) = (self.granted.take(), std::mem::take(&mut self.share));
+        let code = reply.status().as_u16();
+        let ended = self.server.seams.clock.now();
+        let granted = self.granted.take();
+        let share = std::mem::take(&mut self.share);
         self.is_answered = true;
         if let Some(flows) = &self.flows {
             flows.add_headers(reply.headers_mut());
@@ -352,7 +354,8 @@ impl RequestRecord {
         reply: ApiResponse,
         failure: Option<&Tree>,
     ) -> ApiResponse {
-        let ((parts, mut body), mut tree) = (reply.into_parts(), None);
+        let (parts, mut body) = reply.into_parts();
+        let mut tree = None;
         let draft = self
             .draft
             .as_mut()
@@ -425,7 +428,10 @@ impl RequestRecord {
         response: Option<&Tree>,
         at: Duration,
     ) {
-        let (Some(audit), Some(draft)) = (&self.server.config.audit, &self.draft) else {
+        let Some(audit) = &self.server.config.audit else {
+            return;
+        };
+        let Some(draft) = &self.draft else {
             return;
         };
         let request = self.sent.as_ref().and_then(RequestBody::tree);

@@ -35,7 +35,8 @@ async fn after_a_panic_old_and_new_connections_are_served() {
         ..ApiServerConfig::new(ServiceAccountSigner::generate())
     };
     let server = Server::start_as(has_64_anonymous_places, EVERYTHING).await;
-    let (mut old, mut silent) = (server.client("old").await, Vec::new());
+    let mut old = server.client("old").await;
+    let mut silent = Vec::new();
     while panics::count("listener") == 0 {
         assert!(silent.len() < 500, "the loop has not panicked");
         silent.push(TcpStream::connect(("127.0.0.1", server.port)).await.unwrap());

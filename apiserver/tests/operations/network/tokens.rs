@@ -9,10 +9,8 @@ use tokio::net::TcpSocket;
 
 #[tokio::test]
 async fn an_address_cannot_fill_the_memory_while_the_token_webhook_is_silent() {
-    let (silent, folder) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let folder = tempfile::tempdir().unwrap();
     let authority = access::pki::CertificateAuthority::create("hook", jiff::Timestamp::now()).unwrap();
     std::fs::write(folder.path().join("ca"), authority.certificate_pem()).unwrap();
     let cluster = json!({"server": format!("https://{}/", silent.local_addr().unwrap()), "certificate-authority": "ca"});

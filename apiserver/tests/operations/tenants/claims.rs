@@ -36,7 +36,8 @@ impl Shop {
         let tenant = move_in(&api, &admin, "first").await;
         let node = json!({"metadata": {"name": "n", "labels": {directories::HOSTNAME: "n"}}});
         must(&admin, 201, "POST", "/api/v1/nodes", &node).await;
-        let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Mi"}));
+        let modes = json!(["ReadWriteOnce"]);
+        let size = json!({"storage": "1Mi"});
         let claim = json!({
             "metadata": {"name": "data", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
             "spec": {"volumeName": "pvc-a", "accessModes": modes, "resources": {"requests": size}},
@@ -254,7 +255,8 @@ async fn the_volume_of_a_driver_comes_back_if_it_was_retained() {
 #[tokio::test]
 async fn a_namespace_comes_back_with_its_field_managers_and_with_the_data_that_had_controllers() {
     let shop = Shop::open(PROVISIONER, "Delete").await;
-    let (admin, secret) = (&shop.admin, format!("{SHOP}/secrets/password"));
+    let admin = &shop.admin;
+    let secret = format!("{SHOP}/secrets/password");
     let apply = async |value: &str| {
         let path = format!("{}?fieldManager=helm", super::ONE);
         let (code, map) = crate::send(admin, "APPLY", &path, &crate::map("one", value)).await;
@@ -308,7 +310,8 @@ async fn a_namespace_comes_back_with_its_field_managers_and_with_the_data_that_h
 async fn a_stateful_set_comes_back_with_the_claims_that_have_gone_with_it() {
     let (api, admin) = server().await;
     let tenant = move_in(&api, &admin, "first").await;
-    let (sets, labels) = ("/apis/apps/v1/namespaces/shop/statefulsets", json!({"app": "db"}));
+    let sets = "/apis/apps/v1/namespaces/shop/statefulsets";
+    let labels = json!({"app": "db"});
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     let claim = |name: &str| json!({"metadata": {"name": name}, "spec": spec});
     let template =

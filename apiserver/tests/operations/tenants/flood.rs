@@ -56,7 +56,8 @@ impl Cluster {
 
     /// Creates and deletes large objects until the present has left the history.
     async fn flood(&self) {
-        let (present, random) = (self.store.revision(), Env::seeded(1).random);
+        let present = self.store.revision();
+        let random = Env::seeded(1).random;
         let noise: String = (0..1 << 19)
             .map(|_| char::from(b'a' + (random.next() % 26) as u8))
             .collect();
@@ -77,7 +78,8 @@ impl Cluster {
     async fn fill(&self, tenant: &LoopbackClient) {
         let secret = json!({"metadata": {"name": "password"}, "data": {"value": "c2VjcmV0"}});
         must(tenant, 201, "POST", &format!("{SHOP}/secrets"), &secret).await;
-        let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Mi"}));
+        let modes = json!(["ReadWriteOnce"]);
+        let size = json!({"storage": "1Mi"});
         let claim = json!({
             "metadata": {"name": "data"},
             "spec": {"volumeName": "disk", "accessModes": modes, "resources": {"requests": size}},
@@ -172,10 +174,8 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
         must(&first, 200, "GET", SECRET, NONE).await["data"]["value"],
         "c2VjcmV0"
     );
-    let (claim, volume) = (
-        must(admin, 200, "GET", CLAIM, NONE).await,
-        must(admin, 200, "GET", VOLUME, NONE).await,
-    );
+    let claim = must(admin, 200, "GET", CLAIM, NONE).await;
+    let volume = must(admin, 200, "GET", VOLUME, NONE).await;
     assert_eq!(claim["metadata"]["uid"], directories::claim_uid(&volume));
 
     must(admin, 200, "DELETE", SECRET, NONE).await;

@@ -21,7 +21,8 @@ pub(super) fn pod_of(template: &[u8]) -> anyhow::Result<Vec<u8>> {
 
 /// An object in which the time of `seconds` since 1970 has become one second later.
 pub(super) fn one_second_later(object: &[u8], seconds: usize) -> anyhow::Result<Vec<u8>> {
-    let (old, new) = (varint(seconds), varint(seconds + 1));
+    let old = varint(seconds);
+    let new = varint(seconds + 1);
     let at = object
         .windows(old.len())
         .position(|bytes| bytes == old)
@@ -32,7 +33,8 @@ pub(super) fn one_second_later(object: &[u8], seconds: usize) -> anyhow::Result<
 /// A field of a message in which all fields have a length.
 fn field(mut message: &[u8], number: usize) -> Option<&[u8]> {
     loop {
-        let (tag, length) = (take_varint(&mut message)?, take_varint(&mut message)?);
+        let tag = take_varint(&mut message)?;
+        let length = take_varint(&mut message)?;
         let (content, rest) = message.split_at_checked(length)?;
         if tag >> 3 == number {
             return Some(content);

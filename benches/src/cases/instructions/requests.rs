@@ -64,7 +64,8 @@ pub(super) struct SerialClient {
 impl SerialClient {
     /// Creates what the requests need.
     pub(super) async fn new(target: &LoadTarget) -> Result<Self> {
-        let (mut http1, mut http2) = (target.connect_http1().await?, target.connect().await?);
+        let mut http1 = target.connect_http1().await?;
+        let mut http2 = target.connect().await?;
         custom::served(&mut http2, CUSTOM).await?;
         let lease = |name: &str| {
             let spec = json!({"holderIdentity": "a", "leaseDurationSeconds": 40, "renewTime": RENEWED.0});
@@ -120,11 +121,10 @@ impl SerialClient {
     }
 
     fn call(&mut self, request: MeasuredRequest, number: u32) -> Result<EncodedRequest> {
-        let (maps, pods) = (collection(NAMESPACE, "configmaps"), collection(NAMESPACE, "pods"));
-        let (leases, deployments) = (
-            of_group("coordination.k8s.io", "leases"),
-            of_group("apps", "deployments"),
-        );
+        let maps = collection(NAMESPACE, "configmaps");
+        let pods = collection(NAMESPACE, "pods");
+        let leases = of_group("coordination.k8s.io", "leases");
+        let deployments = of_group("apps", "deployments");
         let name = format!("a{number}");
         let patch = |path: String, media, body: Value| {
             EncodedRequest::with_body(Method::PATCH, path, media, body.to_string())
@@ -171,7 +171,8 @@ impl SerialClient {
             MeasuredRequest::ApplyDeployment => {
                 let name = format!("applied-{name}");
                 let mut body = deployment(&name);
-                (body["apiVersion"], body["kind"]) = ("apps/v1".into(), "Deployment".into());
+                body["apiVersion"] = "apps/v1".into();
+                body["kind"] = "Deployment".into();
                 patch(
                     format!("{deployments}/{name}?fieldManager=bench"),
                     "application/apply-patch+yaml",

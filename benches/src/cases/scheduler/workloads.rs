@@ -157,7 +157,8 @@ impl SchedulerWorkload {
     }
 
     fn pod(&self, number: usize) -> EncodedRequest {
-        let (name, is_measured) = (format!("pod-{number}"), number >= self.present);
+        let name = format!("pod-{number}");
+        let is_measured = number >= self.present;
         let cpu = match (self.kind, is_measured) {
             (WorkloadShape::Preemption, true) => "3",
             (WorkloadShape::Preemption, false) => "900m",
@@ -202,11 +203,9 @@ impl SchedulerWorkload {
 
 /// The volume of a pod, and its claim.
 fn volume(number: usize) -> (EncodedRequest, EncodedRequest) {
-    let (name, modes, size) = (
-        format!("pod-{number}"),
-        ["ReadWriteOnce"],
-        json!({ "storage": "1Gi" }),
-    );
+    let name = format!("pod-{number}");
+    let modes = ["ReadWriteOnce"];
+    let size = json!({ "storage": "1Gi" });
     let volume = json!({ "metadata": { "name": name }, "spec": { "accessModes": modes, "capacity": size, "csi": { "driver": DRIVER, "volumeHandle": name } } });
     let claim = json!({
         "metadata": { "name": name, "annotations": { "pv.kubernetes.io/bind-completed": "yes" } },

@@ -341,7 +341,8 @@ fn only_a_restore_excuses_the_loss_of_a_synced_record() {
         outcome: EntryOutcome::Unknown,
         ..ok(9, 10, HistoryFact::Operated(VolumeSubcommand::Restore(7)))
     };
-    let (later, loss) = (synced(20, 1, 9), opened(30, 2, files([4; 4])));
+    let later = synced(20, 1, 9);
+    let loss = opened(30, 2, files([4; 4]));
     assert_eq!(
         broken_after_a_backup(&[unknown.clone(), later.clone(), loss.clone()]),
         [""; 0]

@@ -17,8 +17,10 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some(kontiki) = injection.bed.kontiki() else {
         return Ok(InjectionOutcome::Skipped);
     };
-    let (bed, servers) = (injection.bed, injection.shuffled_servers());
-    let (host, asked) = (injection.note(servers[0]), servers[1]);
+    let bed = injection.bed;
+    let servers = injection.shuffled_servers();
+    let host = injection.note(servers[0]);
+    let asked = servers[1];
     let [a, b, c, d] = host.address.octets();
     let moved = host.at(Ipv4Addr::new(a, b, c, d + OFFSET));
     let ip = |verb| {

@@ -52,7 +52,8 @@ pub fn lost(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     if is_judged {
         injection.hold();
     }
-    let (bed, history) = (injection.bed, injection.history);
+    let bed = injection.bed;
+    let history = injection.history;
     let server = bed
         .servers
         .iter()
@@ -61,11 +62,9 @@ pub fn lost(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let (began, deadline, mut outcome) = (
-        history.now(),
-        Instant::now() + RECOVERY_MAX,
-        EntryOutcome::Unknown,
-    );
+    let began = history.now();
+    let deadline = Instant::now() + RECOVERY_MAX;
+    let mut outcome = EntryOutcome::Unknown;
     while outcome != EntryOutcome::Ok && Instant::now() < deadline {
         std::thread::sleep(RETRY);
         let exit = runtime.block_on(

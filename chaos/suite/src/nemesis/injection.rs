@@ -61,7 +61,8 @@ impl<'a> FaultInjection<'a> {
         let Some(diagnosis) = self.diagnosis() else {
             return Ok(false);
         };
-        let (known, began) = (self.history.count(), self.history.now());
+        let known = self.history.count();
+        let began = self.history.now();
         self.is_held.set(true);
         if self.judges_outages {
             outage::wait_until_sent(self.history, self.stop);
@@ -147,7 +148,8 @@ impl<'a> FaultInjection<'a> {
 
     /// The holder, or another host, which may be the target of a move. `None` without a holder.
     pub fn volume_host(&mut self) -> Option<&'a TestbedHost> {
-        let (holder, all) = (self.holder()?, self.bed.nodes().collect::<Vec<_>>());
+        let holder = self.holder()?;
+        let all = self.bed.nodes().collect::<Vec<_>>();
         let host = all
             .get(self.random.below(2 * all.len() as u64) as usize)
             .copied()

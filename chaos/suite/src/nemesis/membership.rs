@@ -13,8 +13,10 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some(kontiki) = injection.bed.kontiki() else {
         return Ok(InjectionOutcome::Skipped);
     };
-    let (bed, servers) = (injection.bed, injection.shuffled());
-    let (alone, others) = (injection.note(servers[0]), &servers[1..]);
+    let bed = injection.bed;
+    let servers = injection.shuffled();
+    let alone = injection.note(servers[0]);
+    let others = &servers[1..];
     let asked = *others
         .iter()
         .find(|host| bed.servers.contains(host))

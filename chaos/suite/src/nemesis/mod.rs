@@ -158,7 +158,8 @@ impl Nemesis<'_> {
 
     fn perform(&self, step: &ScheduledFault) -> Result<InjectionOutcome> {
         let active = || self.active.lock().expect("no panic while the lock is held");
-        let (began, lasts) = (self.history.now(), Duration::from_millis(step.for_ms));
+        let began = self.history.now();
+        let lasts = Duration::from_millis(step.for_ms);
         let Self { bed, history, .. } = *self;
         let mut injection = FaultInjection {
             bed,

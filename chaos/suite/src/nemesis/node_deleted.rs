@@ -18,10 +18,8 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     if injection.bed.kontiki().is_none() {
         return Ok(InjectionOutcome::Skipped);
     }
-    let (bed, nodes) = (
-        injection.bed,
-        injection.bed.nodes().collect::<Vec<&TestbedHost>>(),
-    );
+    let bed = injection.bed;
+    let nodes = injection.bed.nodes().collect::<Vec<&TestbedHost>>();
     let index = injection.random.below(nodes.len() as u64) as usize;
     let path = format!("/api/v1/nodes/{}", injection.note(nodes[index]).name);
     let runtime = tokio::runtime::Builder::new_current_thread()

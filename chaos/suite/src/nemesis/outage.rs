@@ -26,7 +26,8 @@ pub fn wait_until_sent(history: &HistoryRecorder, stop: &CancellationToken) {
 }
 
 fn wait(history: &HistoryRecorder, stop: &CancellationToken, is_done: impl Fn(&[HistoryEntry]) -> bool) {
-    let (known, end) = (history.count(), history.now() + WAIT_MAX);
+    let known = history.count();
+    let end = history.now() + WAIT_MAX;
     while history.now() < end && !stop.is_cancelled() {
         std::thread::sleep(Duration::from_secs(1));
         let new = history.after(known);

@@ -19,7 +19,8 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     if !Path::new(WIREFILTER).exists() || !Path::new("/dev/net/tun").exists() {
         return Ok(InjectionOutcome::Skipped);
     }
-    let (host, millis) = (injection.server(), injection.strength(10..=100, 100));
+    let host = injection.server();
+    let millis = injection.strength(10..=100, 100);
     injection.notes.push(format!("{millis} ms"));
     let switch = &injection.bed.switch;
     let configure = |words: &str| ip(&format!("-n {switch} {words}"));

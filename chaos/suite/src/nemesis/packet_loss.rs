@@ -6,7 +6,8 @@ use super::injection::{FaultInjection, sent_by};
 use crate::history::InjectionOutcome;
 
 pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
-    let (host, percent) = (injection.server(), injection.strength(5..=30, 30));
+    let host = injection.server();
+    let percent = injection.strength(5..=30, 30);
     injection.notes.push(format!("{percent} %"));
     let senders = sent_by(
         injection

@@ -29,7 +29,8 @@ pub fn bridge(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
 
 /// The leader or a follower can call the others but cannot be called, or the reverse.
 pub fn one_way(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
-    let (victim, is_deaf) = (injection.random.below(2) as usize, injection.random.below(2) == 0);
+    let victim = injection.random.below(2) as usize;
+    let is_deaf = injection.random.below(2) == 0;
     cut(injection, move |from, to, _| {
         victim == if is_deaf { to } else { from }
     })
@@ -66,7 +67,8 @@ fn cut(
     };
     let mut servers = injection.shuffled();
     servers.sort_by_key(|server| *server != leader);
-    let (count, mut rules) = (servers.len(), Vec::new());
+    let count = servers.len();
+    let mut rules = Vec::new();
     for (to, receiver) in servers.iter().enumerate() {
         for (from, sender) in servers
             .iter()

@@ -20,7 +20,8 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
             .hold_until_named(|| restart(&victims))
             .map(|_| InjectionOutcome::Installed);
     }
-    let (began, mut rounds) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut rounds = 0;
     while rounds < 3 || began.elapsed() < injection.lasts {
         restart(&injection.victims())?;
         rounds += 1;

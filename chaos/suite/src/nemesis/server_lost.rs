@@ -41,10 +41,12 @@ pub fn after_a_write(injection: &mut FaultInjection<'_>) -> Result<InjectionOutc
         return Ok(InjectionOutcome::Skipped);
     };
     let servers = &injection.bed.servers;
-    let (leader, other) = (&servers[pair.leader], &servers[1 - pair.leader]);
+    let leader = &servers[pair.leader];
+    let other = &servers[1 - pair.leader];
     let rules = [(leader, sent_by([other])), (other, sent_by([leader]))];
     let effect = injection.dropping(&rules, |injection| {
-        let (began, element) = (injection.history.now(), injection.history.now());
+        let began = injection.history.now();
+        let element = injection.history.now();
         let adding = pair.servers.send(
             pair.leader,
             WorkloadRequest::post(OBJECTS, config_map(element, element)),
@@ -53,14 +55,12 @@ pub fn after_a_write(injection: &mut FaultInjection<'_>) -> Result<InjectionOutc
             pair.runtime.block_on(async { timeout(ANSWER_MAX, adding).await }),
             Ok(Ok((201, _)))
         );
-        let (ended, outcome) = (
-            injection.history.now(),
-            if is_added {
-                EntryOutcome::Ok
-            } else {
-                EntryOutcome::Unknown
-            },
-        );
+        let ended = injection.history.now();
+        let outcome = if is_added {
+            EntryOutcome::Ok
+        } else {
+            EntryOutcome::Unknown
+        };
         injection.history.record(HistoryEntry {
             began,
             ended,
@@ -104,7 +104,8 @@ impl ServerPair {
 
     /// Stops the leader, and records the time until the other server acknowledges a write. Returns once that one leads.
     fn lose_leader(&self, injection: &mut FaultInjection<'_>) -> Result<()> {
-        let (bed, history) = (injection.bed, injection.history);
+        let bed = injection.bed;
+        let history = injection.history;
         let signal = [Signal::SIGKILL, Signal::SIGSTOP][injection.random.below(2) as usize];
         injection.notes.push(signal.to_string());
         let began = history.now();

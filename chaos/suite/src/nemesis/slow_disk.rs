@@ -10,7 +10,8 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some(kontiki) = injection.bed.kontiki() else {
         return Ok(InjectionOutcome::Skipped);
     };
-    let (host, millis) = (injection.server(), injection.strength(20..=499, 250));
+    let host = injection.server();
+    let millis = injection.strength(20..=499, 250);
     injection.notes.push(format!("{millis} ms"));
     kontiki.set(host, SYNC, &format!("slow {}", millis * 1_000))?;
     let effect = injection.hold();

@@ -36,13 +36,15 @@ pub fn svg(history: &[HistoryEntry], verdicts: &[CheckVerdict]) -> String {
     let end = history.iter().map(|entry| entry.ended).max().unwrap_or_default() + 1;
     let x = |time: RunMicros| LEFT + time * WIDTH / end;
     let bar = |from, to, y: u64, height: u64, colour: &str, title: &str| {
-        let (left, width) = (x(from), (x(to) - x(from)).max(2));
+        let left = x(from);
+        let width = (x(to) - x(from)).max(2);
         format!(
             "<rect x='{left}' y='{y}' width='{width}' height='{height}' fill='{colour}'><title>{}</title></rect>",
             escaped(title)
         )
     };
-    let (mut body, mut names) = (String::new(), Vec::new());
+    let mut body = String::new();
+    let mut names = Vec::new();
     for entry in history {
         let HistoryFact::Fault { name, detail, effect } = &entry.fact else {
             continue;

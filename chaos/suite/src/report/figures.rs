@@ -19,10 +19,8 @@ pub struct RunStatistics<'a> {
 
 /// The commands for volumes that began during the load: their name, how many have completed, and how many there were.
 pub fn volume_operations(history: &[HistoryEntry]) -> [(&'static str, usize, usize); 4] {
-    let (mut counts, load) = (
-        ["backup", "move", "restore", "recovery"].map(|name| (name, 0, 0)),
-        load(history),
-    );
+    let mut counts = ["backup", "move", "restore", "recovery"].map(|name| (name, 0, 0));
+    let load = load(history);
     for entry in history
         .iter()
         .filter(|entry| (load.0..load.1).contains(&entry.began))
@@ -100,7 +98,9 @@ impl<'a> RunStatistics<'a> {
     fn rate(&self, mut intervals: Vec<Interval>) -> f64 {
         intervals.sort_unstable();
         let before = |time| self.successes.partition_point(|ended| *ended < time);
-        let (mut count, mut time, mut reached) = (0, 0, 0);
+        let mut count = 0;
+        let mut time = 0;
+        let mut reached = 0;
         for (from, to) in intervals {
             let from = from.max(reached);
             reached = to.max(from);

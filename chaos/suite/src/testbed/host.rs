@@ -70,12 +70,10 @@ impl TestbedHost {
 
     /// Creates the namespace. It has no route beyond the switch.
     pub fn plug_into(&self, switch: &str) -> Result<()> {
-        let (
-            Self {
-                namespace, address, ..
-            },
-            port,
-        ) = (self, self.port());
+        let Self {
+            namespace, address, ..
+        } = self;
+        let port = self.port();
         ip(&format!("netns add {namespace}"))?;
         ip(&format!(
             "-n {switch} link add {port} master br0 up type veth peer name eth0 netns {namespace}"

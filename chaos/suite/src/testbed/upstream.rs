@@ -37,7 +37,8 @@ impl UpstreamProcesses {
             .with_context(|| format!("no etcd in {}", programs.display()))?;
         let switch = format!("upstream-chaos-{}", std::process::id());
         let hosts = TestbedHost::several(&switch, "server", 1, servers);
-        let (programs, folder) = (programs.canonicalize()?, tempfile::tempdir()?);
+        let programs = programs.canonicalize()?;
+        let folder = tempfile::tempdir()?;
         let upstream = Self {
             switch,
             hosts,
@@ -45,7 +46,8 @@ impl UpstreamProcesses {
             running: Mutex::default(),
             folder,
         };
-        let (switch, folder) = (&upstream.switch, upstream.folder());
+        let switch = &upstream.switch;
+        let folder = upstream.folder();
         ip(&format!("netns add {switch}"))?;
         ip(&format!("-n {switch} link add br0 up type bridge"))?;
         for host in &upstream.hosts {

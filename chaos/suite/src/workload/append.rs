@@ -46,7 +46,8 @@ async fn in_one(client: &mut WorkloadClient, object: u64) {
 async fn in_several(client: &mut WorkloadClient, object: u64) -> bool {
     let transaction = |verb: &str, mut maps: Vec<Value>| {
         for map in &mut maps {
-            (map["apiVersion"], map["kind"]) = (json!("v1"), json!("ConfigMap"));
+            map["apiVersion"] = json!("v1");
+            map["kind"] = json!("ConfigMap");
         }
         WorkloadRequest::post(
             TRANSACTIONS,

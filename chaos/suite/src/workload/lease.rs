@@ -16,8 +16,10 @@ pub async fn prepare(mut client: WorkloadClient) {
 }
 
 pub async fn run(mut client: WorkloadClient, candidate: u64) {
-    let (path, identity) = (format!("{LEASES}/leader"), candidate.to_string());
-    let (mut known, mut known_since) = (0, 0);
+    let path = format!("{LEASES}/leader");
+    let identity = candidate.to_string();
+    let mut known = 0;
+    let mut known_since = 0;
     while client.goes_on(300).await {
         let read = client.drive(WorkloadRequest::get(&path)).await;
         if !read.is_ok() {
@@ -25,7 +27,8 @@ pub async fn run(mut client: WorkloadClient, candidate: u64) {
         }
         let mut lease = read.body;
         if revision(&lease) != known {
-            (known, known_since) = (revision(&lease), read.ended);
+            known = revision(&lease);
+            known_since = read.ended;
         }
         if lease["spec"]["holderIdentity"] != *identity && read.ended < known_since + DURATION {
             continue;

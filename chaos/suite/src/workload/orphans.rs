@@ -23,10 +23,8 @@ pub async fn run(mut client: WorkloadClient) {
         }
         let mut dependent = config_map(format!("dependent-{family}"), 0);
         dependent["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": owner.body["metadata"]["uid"]}]);
-        let (deletion, choice) = (
-            WorkloadRequest::delete(&format!("{OBJECTS}/{name}")),
-            client.random.below(4),
-        );
+        let deletion = WorkloadRequest::delete(&format!("{OBJECTS}/{name}"));
+        let choice = client.random.below(4);
         if choice == 0 {
             client.drive(deletion.clone()).await;
         }
@@ -44,7 +42,8 @@ pub async fn run(mut client: WorkloadClient) {
             .all(|family| owners.contains(family))
     };
     let list = settled(&mut client, OBJECTS, is_collected).await;
-    let (owners, dependents) = (numbered(&list, "owner-"), numbered(&list, "dependent-"));
+    let owners = numbered(&list, "owner-");
+    let dependents = numbered(&list, "dependent-");
     client
         .history
         .observe(HistoryFact::Families { owners, dependents });

@@ -17,7 +17,8 @@ pub async fn run(mut client: WorkloadClient) {
     let mut known = [None; KEYS];
     while client.goes_on(100).await {
         let key = client.random.below(KEYS as u64);
-        let (path, known) = (format!("{OBJECTS}/{key}"), &mut known[key as usize]);
+        let path = format!("{OBJECTS}/{key}");
+        let known = &mut known[key as usize];
         let choice = client.random.below(10);
         let answer = if choice < 5 {
             let answer = client.send(WorkloadRequest::get(&path)).await;
@@ -32,13 +33,15 @@ pub async fn run(mut client: WorkloadClient) {
             );
             answer
         } else {
-            let (value, expected): (u64, Option<u64>) = (client.unique(), known.filter(|_| choice < 9));
+            let value: u64 = client.unique();
+            let expected: Option<u64> = known.filter(|_| choice < 9);
             let mut object = config_map(key, value);
             if let Some(expected) = expected {
                 object["metadata"]["resourceVersion"] = expected.to_string().into();
             }
             let answer = client.send(WorkloadRequest::put(&path, object)).await;
-            let (revision, is_conflict) = (revision(&answer.body), answer.code == 409);
+            let revision = revision(&answer.body);
+            let is_conflict = answer.code == 409;
             client.record(
                 &answer,
                 HistoryFact::Write {

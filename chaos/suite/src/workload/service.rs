@@ -76,8 +76,10 @@ async fn update(mut client: WorkloadClient) {
 
 async fn visit(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     while client.goes_on(200).await {
-        let (began, first) = (client.history.now(), client.random.below(1_000));
-        let (mut outcome, mut attempts) = (EntryOutcome::Failed, 0);
+        let began = client.history.now();
+        let first = client.random.below(1_000);
+        let mut outcome = EntryOutcome::Failed;
+        let mut attempts = 0;
         while outcome == EntryOutcome::Failed && attempts < ATTEMPTS {
             outcome = nodes.visit(first + attempts).await;
             attempts += 1;

@@ -81,7 +81,8 @@ impl VolumeLifecycle<'_> {
 
     /// Runs one pod. Returns whether it has completed.
     async fn visit(&mut self) -> bool {
-        let (began, value) = (self.client.history.now(), self.client.unique());
+        let began = self.client.history.now();
+        let value = self.client.unique();
         let script =
             format!("set -e; touch log; cat log >/dev/termination-log; echo {value} >>log; sync log");
         let container = json!({

@@ -36,7 +36,8 @@ pub async fn run(mut client: WorkloadClient) {
 
 async fn write(mut client: WorkloadClient) {
     while client.goes_on(200).await {
-        let (key, value) = (client.random.below(KEYS), client.unique());
+        let key = client.random.below(KEYS);
+        let value = client.unique();
         let answer = client
             .send(WorkloadRequest::put(
                 &format!("{OBJECTS}/{key}"),
@@ -60,7 +61,9 @@ async fn watch(mut client: WorkloadClient, home: Option<usize>, last: &OnceLock<
         tokio::time::sleep(RESUME_PAUSE).await;
         client.move_on();
         client.server = home.unwrap_or(client.server);
-        let (began, after, mut events) = (client.history.now(), reached, Vec::new());
+        let began = client.history.now();
+        let after = reached;
+        let mut events = Vec::new();
         let mut stream = client.watch(OBJECTS, after).await;
         while let Some(event) = stream.next().await {
             let object = &event["object"];

@@ -109,7 +109,8 @@ impl TaintProgressController {
     fn affected(&self, rule: &Value) -> (usize, BTreeSet<ObjectKey>) {
         let mut taint = rule["spec"]["taint"].clone();
         taint["effect"] = "NoExecute".into();
-        let (mut devices, mut pods) = (0, BTreeSet::new());
+        let mut devices = 0;
+        let mut pods = BTreeSet::new();
         for claim in within_reach(rule, &self.0.claims) {
             for result in results(&claim).filter(|result| selects(rule, allocated(result))) {
                 devices += 1;
@@ -124,10 +125,8 @@ impl TaintProgressController {
     fn published(&self, rule: &Value) -> usize {
         let slices = within_reach(rule, &self.0.slices);
         let devices = slices.iter().flat_map(|slice| {
-            let (driver, pool) = (
-                str_at(&slice.tree, "spec.driver"),
-                str_at(&slice.tree, "spec.pool.name"),
-            );
+            let driver = str_at(&slice.tree, "spec.driver");
+            let pool = str_at(&slice.tree, "spec.pool.name");
             list_at(&slice.tree, "spec.devices")
                 .iter()
                 .map(move |device| [driver, pool, str_at(device, "name")])

@@ -56,7 +56,8 @@ fn replace(
     bound: usize,
     plan: &mut DaemonSetPlan,
 ) {
-    let (mut unavailable, mut available) = (0, Vec::new());
+    let mut unavailable = 0;
+    let mut available = Vec::new();
     for node in nodes.values().filter(|node| node.runs() || !node.pods.is_empty()) {
         match NewAndOldPod::of(view, node) {
             Some(NewAndOldPod {
@@ -89,8 +90,10 @@ fn add(
     (surge, desired): (usize, usize),
     plan: &mut DaemonSetPlan,
 ) {
-    let (mut starting, mut available) = (0, 0);
-    let (mut candidates, mut leaving) = (Vec::new(), Vec::new());
+    let mut starting = 0;
+    let mut available = 0;
+    let mut candidates = Vec::new();
+    let mut leaving = Vec::new();
     for (name, node) in nodes {
         let Some(NewAndOldPod { new, old }) = NewAndOldPod::of(view, node) else {
             starting += 1;

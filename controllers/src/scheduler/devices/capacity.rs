@@ -48,7 +48,8 @@ fn rounded(wanted: i128, policy: &Value) -> Option<i128> {
         return values.iter().map(amount).filter(|valid| *valid >= wanted).min();
     }
     let range = &policy["validRange"];
-    let (least, step) = (amount(&range["min"]), amount(&range["step"]).max(1));
+    let least = amount(&range["min"]);
+    let step = amount(&range["step"]).max(1);
     let valid = least + ((wanted - least).max(0) + step - 1) / step * step;
     range
         .get("max")

@@ -114,7 +114,8 @@ pub(crate) fn supply(inventory: &DeviceInventory, resource: &str, node: &Node) -
     let option = DeviceSubRequest::all(&request, &controller_runtime::ObjectKey::new("", ""), inventory)
         .ok()?
         .pop()?;
-    let (mut all, mut used) = (0, 0);
+    let mut all = 0;
+    let mut used = 0;
     for ((driver, _), pool) in inventory.pools(&node.metadata.name) {
         for device in pool.devices().filter(|device| device.reach.includes(node)) {
             if option.selects(driver, device).ok()? {
@@ -298,7 +299,8 @@ impl<'a> DeviceClaims<'a> {
                 ),
             ));
         }
-        let (mut requests, mut mappings) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut mappings = Vec::new();
         for extended in self
             .extended
             .iter()

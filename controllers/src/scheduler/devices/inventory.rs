@@ -85,10 +85,8 @@ impl DeviceInventory {
                 str_at(result, "driver").to_owned(),
                 str_at(result, "pool").to_owned(),
             );
-            let (pool, name) = (
-                self.pools.entry(id.clone()).or_default(),
-                str_at(result, "device"),
-            );
+            let pool = self.pools.entry(id.clone()).or_default();
+            let name = str_at(result, "device");
             let used = pool.used.entry(name.to_owned()).or_default();
             let count = if result["shareID"].is_null() {
                 &mut used.whole
@@ -219,7 +217,8 @@ impl DevicePool {
 
     /// Whether the names of devices and counter sets are unique, and each consumed counter exists.
     fn is_consistent(&self) -> bool {
-        let (mut names, mut sets) = (BTreeSet::new(), BTreeMap::new());
+        let mut names = BTreeSet::new();
+        let mut sets = BTreeMap::new();
         let mut declared = self.current.iter().flat_map(|slice| &slice.counters);
         let mut consumed = self
             .devices()

@@ -19,7 +19,9 @@ pub(super) fn allocation(picks: &[&ChosenDevice<'_>], owner: &str, configs: &[Va
 }
 
 fn result(pick: &ChosenDevice<'_>, owner: &str) -> Value {
-    let ((driver, pool), device, option) = (pick.offer.id, pick.offer.device, pick.option);
+    let (driver, pool) = pick.offer.id;
+    let device = pick.offer.device;
+    let option = pick.option;
     let mut result = json!({ "request": option.name, "driver": driver, "pool": pool, "device": device.name });
     if option.is_admin {
         result["adminAccess"] = true.into();

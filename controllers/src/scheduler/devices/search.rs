@@ -107,7 +107,9 @@ impl<'a> DeviceSearch<'a> {
             }
             // If nothing else depends on the choice, the first free devices are as good as any.
             let is_independent = requests.len() == 1 && request.constraints.is_empty();
-            let (mut free, mut matching, mut interfere) = (Vec::new(), 0, false);
+            let mut free = Vec::new();
+            let mut matching = 0;
+            let mut interfere = false;
             for offer in &self.offers {
                 if is_independent && !interfere && Some(free.len()) == option.count {
                     break;

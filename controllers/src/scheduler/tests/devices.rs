@@ -123,7 +123,8 @@ fn only_alternatives_give_points_and_earlier_ones_give_more() {
         { "name": "r", "exactly": { "deviceClassName": "c" } },
         { "name": "s", "firstAvailable": [option("three", 3), option("one", 1)] },
     ]);
-    let (mut snapshot, profile) = (cluster(), Arc::new(only(SchedulerPlugin::DynamicResources)));
+    let mut snapshot = cluster();
+    let profile = Arc::new(only(SchedulerPlugin::DynamicResources));
     set_claim(&mut snapshot, requesting(requests));
     assert_eq!(
         scores_with(&mut EquivalenceCache::default(), &profile, &user(), &snapshot),
@@ -141,7 +142,8 @@ fn the_free_devices_of_an_extended_resource_count_for_the_score() {
         "w",
         json!({ "containers": [{ "resources": { "requests": { "x.io/gpu": "1" } } }] }),
     );
-    let (mut snapshot, mut memo) = (cluster(), EquivalenceCache::default());
+    let mut snapshot = cluster();
+    let mut memo = EquivalenceCache::default();
     assert_eq!(scores_with(&mut memo, &profile, &waiting, &snapshot), [50, 75]);
     let results = ["d0", "d1"].map(|device| json!({ "driver": "x.io", "pool": "b1", "device": device }));
     set_claim(

@@ -29,10 +29,13 @@ fn items(path: &str, other: &str) -> Value {
 /// The pod stayed on its node in the snapshot, and was never tried again.
 #[tokio::test]
 async fn a_pod_whose_binding_panics_is_tried_again() {
-    let (bindings, cancel) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
-    let (seen, done) = (Arc::clone(&bindings), cancel.clone());
+    let bindings = Arc::new(Mutex::new(Vec::new()));
+    let cancel = CancellationToken::new();
+    let seen = Arc::clone(&bindings);
+    let done = cancel.clone();
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (seen, done) = (Arc::clone(&seen), done.clone());
+        let seen = Arc::clone(&seen);
+        let done = done.clone();
         async move {
             let path = request.uri().path();
             if request
@@ -62,8 +65,10 @@ async fn a_pod_whose_binding_panics_is_tried_again() {
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
-    let (client, mut config) = (kube::Client::new(service, "default"), SchedulerConfig::default());
-    (config.is_elected, config.backoff.first) = (true, jiff::SignedDuration::from_millis(10));
+    let client = kube::Client::new(service, "default");
+    let mut config = SchedulerConfig::default();
+    config.is_elected = true;
+    config.backoff.first = jiff::SignedDuration::from_millis(10);
     let running = run(
         |_| client.clone(),
         config,
@@ -103,13 +108,11 @@ async fn a_pod_that_breaks_the_snapshot_is_set_aside() {
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
-    let (client, config) = (
-        kube::Client::new(service, "default"),
-        SchedulerConfig {
-            is_elected: true,
-            ..SchedulerConfig::default()
-        },
-    );
+    let client = kube::Client::new(service, "default");
+    let config = SchedulerConfig {
+        is_elected: true,
+        ..SchedulerConfig::default()
+    };
     let running = run(
         |_| client.clone(),
         config,
@@ -162,13 +165,11 @@ async fn a_gang_is_tried_for_the_steps_of_ten_attempts() {
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
-    let (client, config) = (
-        kube::Client::new(service, "default"),
-        SchedulerConfig {
-            is_elected: true,
-            ..SchedulerConfig::default()
-        },
-    );
+    let client = kube::Client::new(service, "default");
+    let config = SchedulerConfig {
+        is_elected: true,
+        ..SchedulerConfig::default()
+    };
     let running = run(
         |_| client.clone(),
         config,
@@ -240,10 +241,8 @@ async fn writes_if_taint_goes_after(delay: Duration) -> (usize, usize, usize) {
     let service = tower::service_fn(move |request: Request<Body>| {
         let seen = Arc::clone(&seen);
         async move {
-            let (path, query) = (
-                request.uri().path().to_owned(),
-                request.uri().query().unwrap_or_default(),
-            );
+            let path = request.uri().path().to_owned();
+            let query = request.uri().query().unwrap_or_default();
             let mut items = items(&path, "other");
             let answer = if !query.contains("watch=true") {
                 if path == "/api/v1/nodes" {
@@ -264,13 +263,11 @@ async fn writes_if_taint_goes_after(delay: Duration) -> (usize, usize, usize) {
             Ok::<_, Infallible>(Response::new(Body::from(format!("{answer}\n").into_bytes())))
         }
     });
-    let (client, config) = (
-        kube::Client::new(service, "default"),
-        SchedulerConfig {
-            is_elected: true,
-            ..SchedulerConfig::default()
-        },
-    );
+    let client = kube::Client::new(service, "default");
+    let config = SchedulerConfig {
+        is_elected: true,
+        ..SchedulerConfig::default()
+    };
     let running = run(
         |_| client.clone(),
         config,

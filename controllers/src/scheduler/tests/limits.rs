@@ -42,7 +42,8 @@ fn a_pod_that_needs_too_many_steps_is_refused_and_says_why() {
             json!({ "tolerations": list(count, |_| json!({ "operator": "Exists" })) }),
         ]
     };
-    let (mut memo, profile) = (EquivalenceCache::default(), Arc::default());
+    let mut memo = EquivalenceCache::default();
+    let profile = Arc::default();
     for (large, usual) in specs(2000).into_iter().zip(specs(20)) {
         let message = result_with(&mut memo, &profile, &pod("w", large), &snapshot);
         assert!(
@@ -89,11 +90,9 @@ fn thousands_of_terms_of_a_bound_pod_cost_other_pods_nothing_and_still_hold() {
             false,
         ),
     ] {
-        let (mut snapshot, mut memo, first) = (
-            SchedulerSnapshot::default(),
-            EquivalenceCache::default(),
-            terms[0].clone(),
-        );
+        let mut snapshot = SchedulerSnapshot::default();
+        let mut memo = EquivalenceCache::default();
+        let first = terms[0].clone();
         snapshot.put_node(node("a1", json!({})));
         snapshot.place(pod("x", avoiding(terms)), "a1");
         let mut choose = |snapshot: &SchedulerSnapshot| {

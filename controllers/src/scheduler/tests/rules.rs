@@ -59,7 +59,8 @@ fn an_overbooked_resource_rejects_only_the_pods_that_request_it() {
 /// The node a1 has a pod of the application, and b1 is tainted.
 #[test]
 fn the_policies_and_the_selector_decide_what_a_spread_counts() {
-    let (plain, in_a) = (json!({}), json!({ "zone": "a" }));
+    let plain = json!({});
+    let in_a = json!({ "zone": "a" });
     for (change, selector, other, expected) in [
         (json!({}), &plain, json!({}), false),
         (json!({ "nodeTaintsPolicy": "Honor" }), &plain, json!({}), true),

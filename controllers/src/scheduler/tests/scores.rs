@@ -94,11 +94,9 @@ fn a_pod_that_evens_out_a_node_scores_higher_there() {
 #[test]
 fn an_image_counts_by_its_size_and_by_the_nodes_that_have_it() {
     let with_image = json!({ "status": { "images": [{ "names": ["web:latest"], "sizeBytes": 500 << 20 }] } });
-    let (mut snapshot, mut memo, profile) = (
-        cluster(&[]),
-        EquivalenceCache::default(),
-        Arc::new(only(SchedulerPlugin::ImageLocality)),
-    );
+    let mut snapshot = cluster(&[]);
+    let mut memo = EquivalenceCache::default();
+    let profile = Arc::new(only(SchedulerPlugin::ImageLocality));
     snapshot.put_node(node("a1", with_image.clone()));
     let other = |volumes: Value| json!({ "containers": [{ "image": "web:2" }], "volumes": volumes });
     for (spec, expected) in [

@@ -37,10 +37,13 @@ fn of_class(class: usize, number: usize) -> Arc<Pod> {
 proptest! {
     #[test]
     fn remembered_results_follow_every_change(steps in prop::collection::vec((0..16, 0..8_usize, 0..4_usize), 60)) {
-        let (mut snapshot, mut memo, profile) = (SchedulerSnapshot::default(), EquivalenceCache::default(), Arc::default());
+        let mut snapshot = SchedulerSnapshot::default();
+        let mut memo = EquivalenceCache::default();
+        let profile = Arc::default();
         NODES.iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
         for (action, class, number) in steps {
-            let (pod, name) = (of_class(class, number), NODES[number]);
+            let pod = of_class(class, number);
+            let name = NODES[number];
             snapshot.unplace(&pod.metadata.uid);
             let shared = result_with(&mut memo, &profile, &pod, &snapshot);
             prop_assert_eq!(&shared, &result(&pod, &snapshot));
@@ -99,11 +102,9 @@ fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
 
 #[test]
 fn the_endpoints_of_a_service_are_spread() {
-    let (mut snapshot, mut memo, profile) = (
-        SchedulerSnapshot::default(),
-        EquivalenceCache::default(),
-        Arc::default(),
-    );
+    let mut snapshot = SchedulerSnapshot::default();
+    let mut memo = EquivalenceCache::default();
+    let profile = Arc::default();
     for (name, other) in [("a1", "w1"), ("a2", "x1")] {
         snapshot.put_node(node(name, json!({})));
         snapshot.place(pod(other, json!({})), name);

@@ -357,7 +357,8 @@ fn the_room_of_a_node_counts_each_volume_once_from_the_choice_of_the_node() {
     ["c", "d"]
         .into_iter()
         .for_each(|name| add_claim(&mut snapshot, name, large.clone()));
-    let (first, second) = (using("w", &["c"]), using("x", &["d"]));
+    let first = using("w", &["c"]);
+    let second = using("x", &["d"]);
     let check = |snapshot: &SchedulerSnapshot| {
         assert_eq!(result(&first, snapshot), "a1");
         expect(snapshot, &second, "2 node(s) did not have enough free storage");
@@ -391,7 +392,8 @@ fn the_room_of_a_node_counts_each_volume_once_from_the_choice_of_the_node() {
 
 #[test]
 fn a_pod_waits_for_a_locked_volume_and_follows_it() {
-    let (mut snapshot, pod) = (built_in(), using("w", &["old"]));
+    let mut snapshot = built_in();
+    let pod = using("w", &["old"]);
     snapshot.put_node(with_space("a1", 3, json!({ "unschedulable": true })));
     expect(
         &snapshot,

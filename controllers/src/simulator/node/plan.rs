@@ -36,7 +36,8 @@ pub(in crate::simulator) fn name(number: u32) -> String {
 /// A node of `--nodes`, with an address and a range in the family of each range of the cluster. Its ranges lie outside of those,
 /// which by default have room for only 256 nodes.
 pub(in crate::simulator) fn generated(number: u32, cluster: &[IpNet], now: Timestamp) -> Value {
-    let ([.., high, low], name) = (number.to_be_bytes(), name(number));
+    let [.., high, low] = number.to_be_bytes();
+    let name = name(number);
     let of_family = |range: &IpNet| match range {
         IpNet::V4(_) => (
             format!("100.{}.{low}.0/24", 64 + high),
@@ -100,7 +101,8 @@ pub(in crate::simulator) fn status(node: &Value, now: Timestamp) -> Option<Value
     let mut status = old.clone();
     let capacity = json!({"cpu": "128", "memory": "1Ti", "ephemeral-storage": "1Ti", "pods": "250"});
     for (resource, amount) in capacity.as_object().into_iter().flatten() {
-        let (capacity, allocatable) = (format!("capacity.{resource}"), format!("allocatable.{resource}"));
+        let capacity = format!("capacity.{resource}");
+        let allocatable = format!("allocatable.{resource}");
         let amount = at(old, &capacity).or(at(old, &allocatable)).unwrap_or(amount);
         set_default(&mut status, &capacity, amount.clone());
         set_default(&mut status, &allocatable, amount.clone());

@@ -94,10 +94,8 @@ impl SimulatedContainer<'_> {
             (ContainerRole::Sidecar, _) => ContainerPhase::Ready,
             (ContainerRole::Ephemeral, _) => ContainerPhase::Unready,
         };
-        let (image, runs) = (
-            str_at(self.spec, "image"),
-            matches!(course, ContainerPhase::Ready | ContainerPhase::Unready),
-        );
+        let image = str_at(self.spec, "image");
+        let runs = matches!(course, ContainerPhase::Ready | ContainerPhase::Unready);
         let is_replaced = runs && self.is_replaced();
         let crashes = course == ContainerPhase::Crashing
             && str_at(self.old, "state.waiting.reason") != "CrashLoopBackOff";
@@ -123,7 +121,8 @@ impl SimulatedContainer<'_> {
                 json!({"running": {"startedAt": if is_replaced { self.now } else { self.started() }}})
             }
         };
-        let (uid, name) = (&self.pod.metadata.uid, str_at(self.spec, "name"));
+        let uid = &self.pod.metadata.uid;
+        let name = str_at(self.spec, "name");
         status["containerID"] = format!("{RUNTIME}{uid}-{name}-{restarts}").into();
         status["imageID"] = format!("{RUNTIME}{image}").into();
         if self.role != ContainerRole::Ephemeral {

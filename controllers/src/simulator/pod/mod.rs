@@ -33,13 +33,12 @@ struct SimulatedPodController {
 }
 
 pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
-    let (queue, pods) = (
-        WorkQueue::with_retry_max(Duration::from_secs(5)),
-        Cache::<Pod>::new(),
-    );
+    let queue = WorkQueue::with_retry_max(Duration::from_secs(5));
+    let pods = Cache::<Pod>::new();
     let due = queue.clone();
     pods.on_change(move |change| due.add(change.latest().metadata.key()));
-    let (due, placed) = (queue.clone(), pods.clone());
+    let due = queue.clone();
+    let placed = pods.clone();
     nodes.on_change(move |change| {
         let facts = |node: &Arc<Node>| (is_simulated(node), ranges(&node.tree), own_addresses(&node.tree));
         if change.old.map(facts) != change.new.map(facts) {
@@ -97,7 +96,8 @@ impl Reconcile for SimulatedPodController {
             is_orphan,
             now,
         };
-        let (namespace, name) = (key.namespace.as_str(), key.name.as_str());
+        let namespace = key.namespace.as_str();
+        let name = key.name.as_str();
         let written = match plan::plan(&view) {
             SimulatedPodAction::Wait(_) if addresses.is_none() && plan::wants_addresses(&pod) => {
                 return Ok(Action::RequeueAfter(FULL_PAUSE));

@@ -148,7 +148,8 @@ fn deadline(pod: &Pod) -> Option<Timestamp> {
 
 /// The fields of the status that a node writes.
 fn status(view: &SimulatedPodView<'_>, course: &ContainerPhase) -> Value {
-    let (pod, now) = (view.pod, time::format(view.now));
+    let pod = view.pod;
+    let now = time::format(view.now);
     let mut status = containers::statuses(pod, course, &now);
     status["phase"] = match course {
         ContainerPhase::Waiting(_) => "Pending",

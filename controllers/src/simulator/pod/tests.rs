@@ -100,7 +100,8 @@ fn a_pod_that_would_be_replaced_without_end_crashes_instead() {
 #[test]
 fn a_running_pod_follows_its_changes() {
     let written = |manager: &str| json!([{"manager": manager, "fieldsV1": {"f:status": {"f:phase": {}}}}]);
-    let (deleted, resized) = (json!("2026-01-01T00:00:00Z"), json!({"requests": {"cpu": "1"}}));
+    let deleted = json!("2026-01-01T00:00:00Z");
+    let resized = json!({"requests": {"cpu": "1"}});
     let restarting = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
     let unready = ("metadata.annotations", json!({BEHAVIOUR: "unready"}));
     for (changes, expected) in [

@@ -12,7 +12,9 @@ const CLAIMS: &str = "resourceclaims";
 
 /// Adds a claim with one allocated device.
 fn add_claim(api: &FakeApi, name: &str, mut result: Value) {
-    (result["driver"], result["pool"], result["device"]) = (json!("x.io"), json!("p"), json!("d"));
+    result["driver"] = json!("x.io");
+    result["pool"] = json!("p");
+    result["device"] = json!("d");
     let status = json!({ "allocation": { "devices": { "results": [result] } } });
     api.merge(
         CLAIMS,

@@ -28,7 +28,8 @@ async fn schedule(api: &FakeApi, mut extender: Value, answers: Value) {
         "west",
         json!({ "status": { "allocatable": { "cpu": "4" } } }),
     );
-    (extender["urlPrefix"], extender["nodeCacheCapable"]) = (json!("http://localhost"), json!(true));
+    extender["urlPrefix"] = json!("http://localhost");
+    extender["nodeCacheCapable"] = json!(true);
     let file = json!({ "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": [extender] });
     let transport: Arc<dyn ExtenderTransport> = Arc::new(Answers(answers));
     let config = SchedulerConfig::read(&file, &move |_| Ok(Arc::clone(&transport))).unwrap();
@@ -39,7 +40,8 @@ async fn schedule(api: &FakeApi, mut extender: Value, answers: Value) {
 /// Without the extender, the pod would get the emptier node, `east`.
 #[tokio::test(start_paused = true)]
 async fn an_extender_rejects_scores_and_binds_and_an_ignorable_one_may_fail() {
-    let (west, none) = (json!("west"), Value::Null);
+    let west = json!("west");
+    let none = Value::Null;
     for (extender, answers, node, reason) in [
         (
             json!({ "filterVerb": "v" }),

@@ -172,10 +172,8 @@ async fn a_binding_names_its_pod_by_uid_and_a_refused_one_fails_no_other() {
         ("two", Value::Null),
         ("three", json!("east")),
     ] {
-        let (pod, bindings) = (
-            api.get("pods", name),
-            proxy.bodies(&format!("POST pods/{name}/binding")),
-        );
+        let pod = api.get("pods", name);
+        let bindings = proxy.bodies(&format!("POST pods/{name}/binding"));
         assert_eq!(
             (&pod["spec"]["nodeName"], &bindings[0]["metadata"]["uid"]),
             (&node, &pod["metadata"]["uid"])

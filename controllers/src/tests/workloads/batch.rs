@@ -24,7 +24,8 @@ fn cronjob(policy: &str) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn the_deadline_of_a_job_holds_while_its_pods_are_refused() {
-    let (cluster, mut job) = (Cluster::start(ControllerName::Job, &["POST pods"]), job());
+    let cluster = Cluster::start(ControllerName::Job, &["POST pods"]);
+    let mut job = job();
     job["spec"]["activeDeadlineSeconds"] = 100.into();
     cluster.put("jobs", "work", job);
     let reason = || cluster.api.get("jobs", "work")["status"]["conditions"][0]["reason"].clone();
@@ -39,10 +40,8 @@ async fn the_pause_of_a_job_outlasts_its_failed_pod() {
     let cluster = Cluster::start(ControllerName::Job, &[]);
     cluster.put("jobs", "work", job());
     pass(5).await;
-    let (pod, now) = (
-        cluster.names("pods"),
-        values::time::format(controller_runtime::clock::now()),
-    );
+    let pod = cluster.names("pods");
+    let now = values::time::format(controller_runtime::clock::now());
     let unready = json!({ "type": "Ready", "status": "False", "lastTransitionTime": now });
     cluster.api.merge(
         "pods",
@@ -98,10 +97,8 @@ async fn a_time_to_live_that_the_cache_lacks_is_respected() {
 
 #[tokio::test(start_paused = true)]
 async fn a_scheduled_job_waits_for_its_creation_and_for_the_deletion_of_its_predecessor() {
-    let (cluster, mut tick) = (
-        Cluster::start(ControllerName::CronJob, &["POST jobs"]),
-        cronjob("Replace"),
-    );
+    let cluster = Cluster::start(ControllerName::CronJob, &["POST jobs"]);
+    let mut tick = cronjob("Replace");
     tick["spec"]["timeZone"] = "Asia/Tokyo".into();
     cluster.put("cronjobs", "tick", tick);
     let last = || cluster.api.get("cronjobs", "tick")["status"]["lastScheduleTime"].clone();
@@ -148,7 +145,8 @@ async fn an_active_job_counts_without_its_owner_until_it_finishes_or_is_gone() {
 
 #[tokio::test(start_paused = true)]
 async fn a_zone_in_a_schedule_is_reported_and_a_deleted_cronjob_starts_nothing() {
-    let (cluster, mut tick) = (Cluster::start(ControllerName::CronJob, &[]), cronjob("Allow"));
+    let cluster = Cluster::start(ControllerName::CronJob, &[]);
+    let mut tick = cronjob("Allow");
     tick["spec"]["schedule"] = "TZ=UTC * * * * *".into();
     cluster.put("cronjobs", "tick", tick);
     pass(70).await;

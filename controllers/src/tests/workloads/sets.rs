@@ -119,7 +119,8 @@ async fn a_daemon_set_deletes_and_reports_while_a_creation_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn a_daemon_set_keeps_the_revisions_of_its_pods_and_of_its_template() {
-    let (cluster, name) = (Cluster::start(ControllerName::DaemonSet, &[]), "d".repeat(253));
+    let cluster = Cluster::start(ControllerName::DaemonSet, &[]);
+    let name = "d".repeat(253);
     add_node(&cluster.api, "a");
     cluster.put("daemonsets", &name, workload(0));
     for hostname in ["first", "second", "third"] {
@@ -127,7 +128,8 @@ async fn a_daemon_set_keeps_the_revisions_of_its_pods_and_of_its_template() {
         cluster.put("daemonsets", &name, json!({ "spec": spec }));
         pass(5).await;
     }
-    let (mut revisions, names) = (cluster.api.all(REVISIONS), cluster.names(REVISIONS));
+    let mut revisions = cluster.api.all(REVISIONS);
+    let names = cluster.names(REVISIONS);
     revisions.sort_by_key(|revision| revision["revision"].as_i64());
     let hostnames: Vec<&Value> = revisions
         .iter()
@@ -149,10 +151,8 @@ async fn duplicate_revisions_are_merged_without_replacing_a_pod() {
     set["spec"]["updateStrategy"] = json!({ "type": "RollingUpdate" });
     cluster.put("daemonsets", "db", set);
     pass(5).await;
-    let (pod, data) = (
-        cluster.names("pods"),
-        cluster.api.all(REVISIONS)[0]["data"].clone(),
-    );
+    let pod = cluster.names("pods");
+    let data = cluster.api.all(REVISIONS)[0]["data"].clone();
     cluster.put(
         REVISIONS,
         "twin",

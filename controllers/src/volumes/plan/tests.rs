@@ -6,7 +6,8 @@ use super::*;
 /// `namespace/name/uid`), `mode`, `driver` and `policy`.
 fn volume(text: &str) -> Value {
     let mut words = text.split_whitespace();
-    let (name, size) = (words.next().expect("a name"), words.next().expect("a size"));
+    let name = words.next().expect("a name");
+    let size = words.next().expect("a size");
     let mut volume = json!({
         "metadata": {"name": name},
         "spec": {"capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"]},
@@ -145,7 +146,8 @@ fn a_claim_without_a_class_gets_a_later_default_class() {
 
 #[test]
 fn binding_writes_references_and_annotations_on_both_sides() {
-    let (claim, volume) = (claim("1Gi", ""), volume("v 1Gi"));
+    let claim = claim("1Gi", "");
+    let volume = volume("v 1Gi");
     let bound = volume_side(&volume, &claim).expect("a change");
     assert_eq!(
         bound["spec"]["claimRef"],
@@ -253,7 +255,8 @@ fn a_claim_with_a_data_source_gets_no_empty_volume() {
 #[test]
 fn a_volume_that_is_being_deleted_or_has_other_attributes_is_not_bound() {
     for field in ["metadata.deletionTimestamp", "spec.volumeAttributesClassName"] {
-        let (mut claim, mut volume) = (claim("1Gi", ""), volume("v 1Gi"));
+        let mut claim = claim("1Gi", "");
+        let mut volume = volume("v 1Gi");
         set(&mut volume, field, "x");
         for name in ["", "v"] {
             set(&mut claim, "spec.volumeName", name);

@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn what_is_ambiguous_is_refused() {
-        let (good, bad) = (part('a', ""), part('A', ""));
+        let good = part('a', "");
+        let bad = part('A', "");
         for (fields, expected) in [
             (
                 format!(r#""config": {good}, "layers": [{good}]"#),

@@ -12,7 +12,8 @@ fn check(pod: &Value, basis: ResizeBasis, expected: &str) {
             .collect::<Vec<_>>()
             .join(" ")
     };
-    let (requests, limits) = (quantities::requests(pod, basis), quantities::limits(pod, basis));
+    let requests = quantities::requests(pod, basis);
+    let limits = quantities::limits(pod, basis);
     assert_eq!(
         format!("{} | {}", print(requests), print(limits)).trim(),
         expected,

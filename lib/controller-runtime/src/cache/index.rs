@@ -121,10 +121,8 @@ impl IndexedObjects {
             slot
         });
         if let Some(index) = self.groups.get_mut() {
-            let (before, after) = (
-                old.as_ref().map(|old| old.groups()).unwrap_or_default(),
-                new.groups(),
-            );
+            let before = old.as_ref().map(|old| old.groups()).unwrap_or_default();
+            let after = new.groups();
             // Most changes keep all groups, or add one.
             let kept = if after.starts_with(&before) {
                 before.len()
@@ -218,7 +216,8 @@ impl Postings<u64> {
 
     /// The label with the fewest selectors is chosen, so that one which all pods have does not collect them.
     fn add_selector(&mut self, slot: &ObjectSlot) {
-        let (namespace, object) = (&slot.key().namespace, slot.object());
+        let namespace = &slot.key().namespace;
+        let object = slot.object();
         let rarest = |labels| terms(namespace, labels).min_by_key(|term| self.get(term).len());
         self.add(
             object
@@ -336,7 +335,8 @@ mod tests {
 
     #[test]
     fn the_indexes_find_what_a_scan_finds_and_keep_nothing() {
-        let (cache, mut state) = (Cache::<Item>::new(), 1_u64);
+        let cache = Cache::<Item>::new();
+        let mut state = 1_u64;
         let mut random = |bound: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) % bound

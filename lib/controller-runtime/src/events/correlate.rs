@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn similar_events_are_combined_from_the_tenth_message_on() {
-        let (mut correlator, object) = (EventCorrelator::default(), regarding());
+        let mut correlator = EventCorrelator::default();
+        let object = regarding();
         let mut message = |number: i64, second: i64| {
             let now = Timestamp::from_second(second).expect("in range");
             let text = format!("Created pod: {number}");
@@ -135,7 +136,8 @@ mod tests {
 
     #[test]
     fn events_of_one_object_are_rate_limited() {
-        let (mut correlator, object) = (EventCorrelator::default(), regarding());
+        let mut correlator = EventCorrelator::default();
+        let object = regarding();
         let mut allowed = |second: i64, times: usize| {
             let now = Timestamp::from_second(second).expect("in range");
             (0..times).filter(|_| correlator.allows(&object, now)).count()

@@ -81,7 +81,9 @@ impl<'de> SkippingReader<'de> {
         if self.depth == DEPTH_MAX {
             return Err(Error::custom("recursion limit exceeded"));
         }
-        (self.at, self.depth, self.is_first) = (self.at + 1, self.depth + 1, true);
+        self.at += 1;
+        self.depth += 1;
+        self.is_first = true;
         Ok(())
     }
 
@@ -90,7 +92,9 @@ impl<'de> SkippingReader<'de> {
         if self.peek() != bracket {
             return Err(self.malformed());
         }
-        (self.at, self.depth, self.is_first) = (self.at + 1, self.depth - 1, false);
+        self.at += 1;
+        self.depth -= 1;
+        self.is_first = false;
         Ok(())
     }
 
@@ -118,7 +122,8 @@ impl<'de> SkippingReader<'de> {
             && rest[length..].starts_with(b"\":")
         {
             let start = self.text.len() - rest.len();
-            (self.at, self.is_first) = (start + length + 2, false);
+            self.at = start + length + 2;
+            self.is_first = false;
             return Ok(Some(Cow::Borrowed(&self.text[start..start + length])));
         }
         self.any_name()
@@ -192,7 +197,8 @@ impl<'de> SkippingReader<'de> {
     /// Moves past a value, and returns its text.
     #[inline(never)]
     pub(super) fn skip(&mut self) -> Result<&'de str> {
-        let (first, bytes) = (self.peek(), self.text.as_bytes());
+        let first = self.peek();
+        let bytes = self.text.as_bytes();
         let end = match first {
             b'"' => end_of_string(bytes, self.at + 1),
             b'{' | b'[' => nested_length(&bytes[self.at..]).map(|length| self.at + length),

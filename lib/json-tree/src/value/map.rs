@@ -197,7 +197,9 @@ impl Map {
             let Some(rest) = path.get(length + 1..) else {
                 return Some(value);
             };
-            (map, head, path) = (value.as_object()?, KeyPrefix::of_path(rest), rest);
+            map = value.as_object()?;
+            head = KeyPrefix::of_path(rest);
+            path = rest;
         }
     }
 

@@ -63,11 +63,10 @@ where
     One: AsyncRead + AsyncWrite,
     Other: AsyncRead + AsyncWrite,
 {
-    let ((from_one, to_one), (from_other, to_other)) = (split(one), split(other));
-    let (mut there, mut back) = (
-        Direction::new(from_one, to_other),
-        Direction::new(from_other, to_one),
-    );
+    let (from_one, to_one) = split(one);
+    let (from_other, to_other) = split(other);
+    let mut there = Direction::new(from_one, to_other);
+    let mut back = Direction::new(from_other, to_one);
     tokio::select! {
         end = there.run() => Box::pin(conclude(there, end, back)).await,
         end = back.run() => {
@@ -123,7 +122,8 @@ async fn shut_down<S: AsyncWrite>(to: &mut WriteHalf<S>) {
 }
 
 async fn discard<S: AsyncRead>(from: &mut ReadHalf<S>) {
-    let (mut buffer, mut discarded) = (vec![0; BUFFER_BYTES], 0_usize);
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut discarded = 0_usize;
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         discarded = discarded.saturating_add(count);
         if discarded > DISCARDED_AT_ONCE_MAX {

@@ -12,10 +12,8 @@ const BYTES: usize = 1 << 20;
 
 /// A peer with a small receive buffer, so that what it has not read waits at the other socket.
 async fn slow_peer() -> (TcpStream, TcpStream) {
-    let (listener, socket) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        TcpSocket::new_v4().unwrap(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(32 << 10).unwrap();
     let peer = socket.connect(listener.local_addr().unwrap()).await.unwrap();
     peer.set_nodelay(true).unwrap();
@@ -24,7 +22,8 @@ async fn slow_peer() -> (TcpStream, TcpStream) {
 
 /// Sends a ping before each read, and counts what arrives.
 async fn read_with_pings(mut peer: TcpStream) -> usize {
-    let (mut buffer, mut received) = (vec![0; 16 << 10], 0);
+    let mut buffer = vec![0; 16 << 10];
+    let mut received = 0;
     loop {
         let _ = peer.write_all(b"ping").await;
         tokio::task::yield_now().await;
@@ -40,7 +39,8 @@ async fn read_with_pings(mut peer: TcpStream) -> usize {
 #[tokio::test]
 async fn a_slow_reader_that_pings_gets_all_that_a_closed_peer_has_sent() {
     for way in ["download", "upload", "from a server"] {
-        let ((peer, socket), (mut sender, pipe)) = (slow_peer().await, duplex(BYTES));
+        let (peer, socket) = slow_peer().await;
+        let (mut sender, pipe) = duplex(BYTES);
         sender.write_all(&vec![7; BYTES]).await.unwrap();
         drop(sender);
         let relaying = match way {
@@ -65,7 +65,8 @@ async fn a_lingering_socket_delivers_what_was_written() {
 
 #[tokio::test(start_paused = true)]
 async fn a_half_closed_stream_lasts_while_it_is_used() {
-    let ((mut client, one), (mut server, other)) = (duplex(64), duplex(64));
+    let (mut client, one) = duplex(64);
+    let (mut server, other) = duplex(64);
     let relaying = tokio::spawn(relay(one, other));
     client.shutdown().await.unwrap();
     assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
@@ -86,7 +87,8 @@ async fn the_time_for_closing_grows_with_the_output_up_to_a_limit() {
         (60 << 10, LINGER_MIN + Duration::from_secs(60)),
         (u64::MAX, LINGER_MAX),
     ] {
-        let ((mut peer, stream), began) = (duplex(64 << 10), Instant::now());
+        let (mut peer, stream) = duplex(64 << 10);
+        let began = Instant::now();
         // The peer never reads or closes, and sends as much as it can.
         let sending = async { while peer.write_all(&[0; 4096]).await.is_ok() {} };
         tokio::join!(linger(stream, sent_bytes), sending);
@@ -96,7 +98,9 @@ async fn the_time_for_closing_grows_with_the_output_up_to_a_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_only_writes_learns_that_its_client_is_gone() {
-    let ((client, one), (mut server, other), began) = (duplex(64), duplex(64), Instant::now());
+    let (client, one) = duplex(64);
+    let (mut server, other) = duplex(64);
+    let began = Instant::now();
     tokio::spawn(relay(one, other));
     drop(client);
     while server.write_all(b"event").await.is_ok() {

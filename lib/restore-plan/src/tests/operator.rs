@@ -104,7 +104,8 @@ impl Operator {
     }
 
     fn act(&mut self) -> Checked {
-        let (choice, moment) = (self.below(20), self.moment());
+        let choice = self.below(20);
+        let moment = self.moment();
         let mut say = |name: &str| self.log.push(format!("{} {name}", self.world.now() + 1));
         match choice {
             0..=3 => (say("write"), self.write()).1,
@@ -140,8 +141,10 @@ impl Operator {
     }
 
     fn write(&mut self) {
-        let (content, own) = (self.world.states.len() as u32, self.world.own);
-        (self.world.files[own].content, self.world.files[own].shows) = (content, Vec::new());
+        let content = self.world.states.len() as u32;
+        let own = self.world.own;
+        self.world.files[own].content = content;
+        self.world.files[own].shows = Vec::new();
         self.idle();
     }
 
@@ -199,7 +202,8 @@ impl Operator {
     }
 
     fn create_again(&mut self) {
-        let (own, host) = (self.world.own, self.below(HOSTS));
+        let own = self.world.own;
+        let host = self.below(HOSTS);
         self.world.files[own].fate = DatasetState::Kept;
         let new = self.world.add_files(self.world.present().volume + 1, host, 0);
         self.world.step(None, new);
@@ -210,10 +214,8 @@ impl Operator {
     }
 
     fn restore(&mut self, moment: StateId, is_deleted: bool) -> Checked {
-        let (content, image) = (
-            self.world.expected_content(moment),
-            self.world.expected_image(moment),
-        );
+        let content = self.world.expected_content(moment);
+        let image = self.world.expected_image(moment);
         let at = RestorePoint {
             at: Some(time(moment, 5)),
             ..RestorePoint::default()
@@ -281,7 +283,8 @@ impl Operator {
     }
 
     fn recover(&mut self) -> Checked {
-        let (before, now) = (self.world.present().clone(), self.world.now());
+        let before = self.world.present().clone();
+        let now = self.world.now();
         self.world.lost_host = Some(self.world.files[self.world.own].host);
         let content = self.world.expected_content(now);
         let plan = self.execute(
@@ -425,7 +428,8 @@ impl Operator {
                 self.switch(new, (state, Some(time)), Some(revision));
             }
             DataChoice::Kept { at, time, .. } => {
-                let (kept, own) = (self.files_of(&at), &self.world.files[self.world.own]);
+                let kept = self.files_of(&at);
+                let own = &self.world.files[self.world.own];
                 let files = &self.world.files[kept];
                 let is_in_place = (files.volume, files.host) == (own.volume, own.host);
                 let last = files
@@ -459,7 +463,8 @@ impl Operator {
     }
 
     fn inventory(&self, moment: StateId, is_deleted: bool) -> RestoreInventory {
-        let (world, then) = (&self.world, &self.world.states[moment]);
+        let world = &self.world;
+        let then = &self.world.states[moment];
         let now = self.lineages[world.now()].clone();
         let present = match (then.volume == world.present().volume, is_deleted) {
             (false, _) => CurrentVolume::Other,
@@ -475,10 +480,8 @@ impl Operator {
         let listed = (0..world.files.len())
             .filter(is_listed)
             .filter(|_| self.bug != Some(Bug::IgnoresKeptData) || !is_deleted);
-        let (name, held) = (
-            VolumeName::new(then.volume.to_string()),
-            listed.map(|at| self.held(at)).collect(),
-        );
+        let name = VolumeName::new(then.volume.to_string());
+        let held = listed.map(|at| self.held(at)).collect();
         let then_lineage = Some(self.lineages[moment].clone());
         let volume = VolumeStates {
             claim: "data".to_owned(),
@@ -560,7 +563,8 @@ impl Operator {
         (parent, rewound_to): (StateId, Option<Timestamp>),
         undo_revision: Option<u64>,
     ) {
-        let (old, until) = (self.world.own, time(self.world.now() + 1, 0));
+        let old = self.world.own;
+        let until = time(self.world.now() + 1, 0);
         self.world.files[old].fate = if self.world.can_read(&self.world.files[old]) {
             DatasetState::Kept
         } else {

@@ -76,7 +76,8 @@ impl RestoreModel {
             volume,
             image: self.states.last().and_then(|last| last.image),
         });
-        (self.own, self.files[files].fate) = (files, DatasetState::InUse);
+        self.own = files;
+        self.files[files].fate = DatasetState::InUse;
         self.files[files].shows.push(self.states.len() - 1);
     }
 

@@ -51,7 +51,8 @@ impl Alphabet {
         starts.dedup();
         starts.shrink_to_fit();
         let (labels, visits) = label(&starts, &sets);
-        let (mut numbers, mut examples) = (vec![None; starts.len() + visits], Vec::new());
+        let mut numbers = vec![None; starts.len() + visits];
+        let mut examples = Vec::new();
         let number = |(label, start): (&u32, &u32)| {
             *numbers[*label as usize].get_or_insert_with(|| {
                 examples.push(*start);

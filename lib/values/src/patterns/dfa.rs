@@ -126,7 +126,8 @@ impl TransitionTable {
         } = *cursor;
         let mut last = None;
         while last.is_none() {
-            let (from, until) = (at, text.len().min(at + POLL_STEPS as usize / 16));
+            let from = at;
+            let until = text.len().min(at + POLL_STEPS as usize / 16);
             while at < until {
                 let (column, length) = alphabet.class_at(text, at);
                 let entry = self.entries[state as usize + column];
@@ -134,7 +135,8 @@ impl TransitionTable {
                     last = Some((entry, column));
                     break;
                 }
-                (state, at) = (entry, at + length);
+                state = entry;
+                at = at + length;
                 if state < self.idle_end {
                     idle_at = at;
                 }

@@ -250,7 +250,8 @@ impl<'s> GoParser<'s, '_> {
 
     /// Reads flags such as `i-s`, and returns the `:` or `)` after them.
     fn read_flags(&mut self, begin: &'s str) -> ParseResult<char> {
-        let (mut is_set, mut needs_flag) = (true, false);
+        let mut is_set = true;
+        let mut needs_flag = false;
         loop {
             let letter = self.next();
             match letter {
@@ -269,7 +270,8 @@ impl<'s> GoParser<'s, '_> {
     /// Reads the rest of a set such as `[^a-z\d]`.
     fn brackets(&mut self, begin: &'s str) -> ParseResult {
         let is_negated = self.take("^");
-        let (mut letters, mut classes) = (Vec::new(), Vec::new());
+        let mut letters = Vec::new();
+        let mut classes = Vec::new();
         // A bracket at the start stands for itself.
         let first = self.rest.len();
         while self.rest.len() == first || !self.take("]") {
@@ -401,7 +403,8 @@ impl<'s> GoParser<'s, '_> {
     /// Reads `e4` or `{10ffff}`.
     fn hexadecimal(&mut self) -> Option<u32> {
         if !self.take("{") {
-            let (high, low) = (self.next()?, self.next()?);
+            let high = self.next()?;
+            let low = self.next()?;
             return Some(high.to_digit(16)? * 16 + low.to_digit(16)?);
         }
         let mut code = self.next()?.to_digit(16)?;

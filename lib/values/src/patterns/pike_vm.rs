@@ -99,7 +99,8 @@ impl<'p> PikeVm<'p> {
         };
         budget.spend(self.program.slots as u64)?;
         let mut slots = vec![None; self.program.slots];
-        (slots[0], slots[1]) = (Some(path.start as usize), Some(end));
+        slots[0] = Some(path.start as usize);
+        slots[1] = Some(end);
         let mut index = path.last_record;
         while let Some(record) = self.log.get(index as usize) {
             slots[record.slot as usize].get_or_insert(record.offset as usize);

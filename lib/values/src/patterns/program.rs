@@ -113,7 +113,8 @@ impl Nfa {
 
     /// Whether a path from the start reaches a character or the end without passing the start of the text.
     fn may_start_later(&self) -> bool {
-        let (mut visited, mut pending) = (VisitedSet::new(self), vec![0]);
+        let mut visited = VisitedSet::new(self);
+        let mut pending = vec![0];
         while let Some(at) = pending.pop() {
             match self.code[at as usize] {
                 _ if !visited.insert(at) => {}
@@ -230,7 +231,9 @@ impl NfaBuilder {
         self.group.exits.push(self.code.len());
         self.push(Instruction::Jump(0))?;
         self.group.has_empty_alternative = self.group.may_be_empty();
-        (self.group.alternative_start, self.group.has_read, self.group.last) = (self.code.len(), false, None);
+        self.group.alternative_start = self.code.len();
+        self.group.has_read = false;
+        self.group.last = None;
         Ok(())
     }
 
@@ -268,7 +271,8 @@ impl NfaBuilder {
         if length == 0 {
             return Ok(());
         }
-        let (least, optional) = (least as usize, most.map(|most| (most - least) as usize));
+        let optional = most.map(|most| (most - least) as usize);
+        let least = least as usize;
         let copies = (least + optional.unwrap_or(0)).max(1);
         let added = (copies - 1)
             .saturating_mul(length)
@@ -385,7 +389,8 @@ impl VisitedSet {
     /// Returns false if the instruction has been visited.
     #[inline]
     pub(super) fn insert(&mut self, at: u32) -> bool {
-        let (word, bit) = (&mut self.bits[at as usize / 64], 1 << (at % 64));
+        let word = &mut self.bits[at as usize / 64];
+        let bit = 1 << (at % 64);
         let is_new = *word & bit == 0;
         if is_new {
             *word |= bit;

@@ -116,7 +116,8 @@ impl CharSet {
 
     /// Adds the characters that differ only in case. Also returns the number of pairs that it has looked at.
     pub(super) fn in_any_case(&self) -> (Self, usize) {
-        let (mut ranges, mut pairs) = (self.0.clone(), 0);
+        let mut ranges = self.0.clone();
+        let mut pairs = 0;
         for (low, high) in &self.0 {
             let first = CASE_PAIRS.partition_point(|(letter, _)| letter < low);
             for (_, other) in CASE_PAIRS[first..]

@@ -10,10 +10,8 @@ fn ample() -> MatchBudget<'static> {
 
 /// All matches. The table, the lazy automaton and the simulation must agree.
 fn found<'t>(syntax: PatternSyntax, source: &str, text: &'t str) -> Vec<&'t str> {
-    let (full, plain) = (
-        syntax.compile(source).expect(source),
-        syntax.compile_plain(source).0.expect(source),
-    );
+    let full = syntax.compile(source).expect(source);
+    let plain = syntax.compile_plain(source).0.expect(source);
     let [all, others] = [&*full, &plain].map(|pattern| {
         let mut all = Vec::new();
         let keep = |found| {
@@ -214,7 +212,8 @@ fn an_ordinary_pattern_takes_one_step_for_each_byte() {
 
 #[test]
 fn a_costly_search_ends_at_its_budget_and_can_be_repeated() {
-    let (pattern, text) = (compile("^.*a.{1000}c").unwrap(), irregular(3000));
+    let pattern = compile("^.*a.{1000}c").unwrap();
+    let text = irregular(3000);
     let mut small = MatchBudget::new(100_000, 1 << 20);
     assert_eq!(pattern.matches(&text, &mut small), Err(SearchStopped::Exceeded));
     assert!(small.spent() < 110_000);

@@ -108,7 +108,8 @@ impl Decimal {
 
     /// Returns the mantissa and the exponent for the largest possible exponent that is a multiple of three.
     pub(super) fn in_thousands(&self) -> (i128, i32) {
-        let (mut mantissa, mut exponent) = (self.mantissa, self.scale);
+        let mut mantissa = self.mantissa;
+        let mut exponent = self.scale;
         while mantissa != 0 && mantissa % 10 == 0 {
             mantissa /= 10;
             exponent += 1;

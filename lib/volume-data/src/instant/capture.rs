@@ -253,7 +253,8 @@ impl Clones {
         )?;
         // The lower bound is what an application writes between two checks.
         let reserve_bytes = (space(directory)?.1 / 20).clamp(32 << 20, 1 << 30);
-        let (directory, is_given_up) = (directory.to_owned(), AtomicBool::new(false));
+        let directory = directory.to_owned();
+        let is_given_up = AtomicBool::new(false);
         let clones = Arc::new(Self {
             directory,
             reserve_bytes,

@@ -55,7 +55,8 @@ pub(super) fn scan<'a>(
         ScanMode::Paused(capture) => Some(capture.finish()?),
         ScanMode::Live { .. } | ScanMode::Stopped => None,
     };
-    let (records, summary) = (scan.records.finish(), scan.summary);
+    let records = scan.records.finish();
+    let summary = scan.summary;
     Ok(Arc::new(FileListing {
         records,
         summary,

@@ -47,8 +47,9 @@ impl RusticBackend {
             .bytes()
             .ok_or_else(|| WorkerError::Invalid("the key of the repository is invalid".to_owned()))?;
         let mut master = MasterKey::new();
-        (master.encrypt, master.mac.k, master.mac.r) =
-            (key[..32].to_vec(), key[32..48].to_vec(), key[48..].to_vec());
+        master.encrypt = key[..32].to_vec();
+        master.mac.k = key[32..48].to_vec();
+        master.mac.r = key[48..].to_vec();
         // Poly1305 ignores these bits, and restic stores them as zeros.
         [3, 7, 11, 15].into_iter().for_each(|at| master.mac.r[at] &= 0x0f);
         [4, 8, 12].into_iter().for_each(|at| master.mac.r[at] &= 0xfc);
@@ -107,7 +108,8 @@ impl RusticBackend {
 
     /// All snapshots, the oldest first. A damaged one gets a warning, so that it does not make the others unusable.
     pub fn snapshots(self: &Arc<Self>, warnings: &mut Vec<String>) -> Result<Vec<SnapshotFile>> {
-        let (repository, mut snapshots) = (self.open()?, Vec::new());
+        let repository = self.open()?;
+        let mut snapshots = Vec::new();
         for (id, _) in self.files(RepositoryFileKind::Snapshot)? {
             if self
                 .fetch(RepositoryFileName {
@@ -298,7 +300,8 @@ impl ReadBackend for RusticBackend {
         {
             return Ok(blob.clone());
         }
-        let (name, range) = (name(file_type, id), offset..offset.saturating_add(length));
+        let name = name(file_type, id);
+        let range = offset..offset.saturating_add(length);
         if !cacheable {
             return self
                 .noted(self.part(name, range))

@@ -34,7 +34,8 @@ pub(crate) fn back_up(
     scratch: &ScratchSpace,
     host: &str,
 ) -> Result<VolumeCommandOutcome> {
-    let (mut archivers, mut warnings) = (Vec::new(), Vec::new());
+    let mut archivers = Vec::new();
+    let mut warnings = Vec::new();
     for (number, volume) in volumes.iter().enumerate() {
         let backend = RusticBackend::new(link, number, &volume.key)?;
         let parent = backend
@@ -74,8 +75,10 @@ pub(crate) fn back_up(
 impl Archiver {
     fn publish(self, time: Timestamp, host: &str, tags: &[String]) -> Result<ResticSnapshot> {
         let mut snapshot = self.draft.expect("each volume has a live pass");
-        (snapshot.time, snapshot.hostname) = (time.to_zoned(TimeZone::UTC), host.to_owned());
-        (snapshot.parent, snapshot.parents) = (self.parent, Vec::new());
+        snapshot.time = time.to_zoned(TimeZone::UTC);
+        snapshot.hostname = host.to_owned();
+        snapshot.parent = self.parent;
+        snapshot.parents = Vec::new();
         tags.iter().for_each(|tag| snapshot.tags.add(tag.clone()));
         let snapshot = self.backend.draft(snapshot)?;
         self.backend.publish().map(|()| describe(&snapshot))

@@ -82,7 +82,8 @@ pub(super) fn is_hole(id: DataId, length: u64) -> bool {
 fn zeros(size: usize) -> Id {
     static IDS: [OnceLock<Id>; ZERO_SIZES] = [const { OnceLock::new() }; ZERO_SIZES];
     *IDS[size].get_or_init(|| {
-        let (mut digest, blob) = (Context::new(&SHA256), vec![0; BLOB_BYTES]);
+        let mut digest = Context::new(&SHA256);
+        let blob = vec![0; BLOB_BYTES];
         (0..1 << size).for_each(|_| digest.update(&blob));
         Id::new(digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
     })
@@ -115,7 +116,9 @@ impl GapFiller<'_> {
     }
 
     fn content(&mut self, node: &Node, gaps: GapKind) -> Result<Vec<DataId>> {
-        let (mut stored, mut content, mut taken) = (node.content.iter().flatten(), Vec::new(), 0);
+        let mut stored = node.content.iter().flatten();
+        let mut content = Vec::new();
+        let mut taken = 0;
         match gaps {
             GapKind::Holes(holes) => {
                 // With blobs of another size than ours, the holes would end up in the wrong places.
@@ -144,7 +147,8 @@ impl GapFiller<'_> {
 
     fn hole(&mut self, mut length: u64, content: &mut Vec<DataId>) -> Result<()> {
         for size in (0..ZERO_SIZES).rev() {
-            let (count, bytes) = (length >> size, BLOB_BYTES << size);
+            let count = length >> size;
+            let bytes = BLOB_BYTES << size;
             if count > 0 {
                 self.packs.add(
                     BlobType::Data,

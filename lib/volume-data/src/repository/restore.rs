@@ -54,7 +54,8 @@ pub(crate) fn restore(
     key: &RepositoryKey,
     snapshot: &str,
 ) -> Result<VolumeCommandOutcome> {
-    let (writer, backend) = (TreeWriter::new(files)?, RusticBackend::new(link, 0, key)?);
+    let writer = TreeWriter::new(files)?;
+    let backend = RusticBackend::new(link, 0, key)?;
     let id: SnapshotId = snapshot
         .parse()
         .map_err(|_| WorkerError::Invalid(format!("{snapshot:?} is not the id of a snapshot")))?;
@@ -122,7 +123,8 @@ impl SnapshotRestorer<'_> {
             let missing =
                 |_| WorkerError::Damaged(format!("the repository lacks a part of {}", quoted(path)));
             let indexed = self.repository.get_index_entry(id).map_err(missing)?;
-            let (location, length) = (indexed.location, u64::from(indexed.data_length()));
+            let location = indexed.location;
+            let length = u64::from(indexed.data_length());
             if gaps::is_hole(*id, length) {
                 self.link.advance(length);
             } else {
@@ -175,7 +177,8 @@ impl SnapshotRestorer<'_> {
         };
         let mut blobs = HashMap::new();
         for run in locations.chunk_by(is_near) {
-            let (pack, start) = (run[0].0, run[0].1.start);
+            let pack = run[0].0;
+            let start = run[0].1.start;
             let end = run.iter().map(|(_, range)| range.end).fold(start, u32::max);
             let part = self.backend.part(
                 RepositoryFileName {

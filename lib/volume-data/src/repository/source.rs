@@ -60,7 +60,9 @@ struct ArchiveCounts {
 
 impl ListingSource {
     pub fn new(link: &Arc<WorkerPipes>, backend: &Arc<RusticBackend>, view: &Arc<FileListing>) -> Self {
-        let (link, backend, view) = (link.clone(), backend.clone(), view.clone());
+        let link = link.clone();
+        let backend = backend.clone();
+        let view = view.clone();
         Self(Arc::new(ArchiveRun {
             link,
             backend,
@@ -176,7 +178,8 @@ impl LazyFileReader {
             missing => missing.insert(self.run.view.open(&self.record)?),
         };
         if self.offset == 0 && is_like_empty_directory(contents)? {
-            (self.offset, self.is_like_empty_directory) = (bytes, true);
+            self.offset = bytes;
+            self.is_like_empty_directory = true;
         }
         // Only whole blobs are left out, so that the others begin where they would in a file without holes.
         if self.offset >= self.data_end && bytes - self.offset >= BLOB {
@@ -184,7 +187,8 @@ impl LazyFileReader {
             let blobs = (data.start - self.offset) / BLOB;
             self.holes
                 .extend((blobs > 0).then_some(((self.given / BLOB) as usize, blobs)));
-            (self.offset, self.data_end) = (self.offset + blobs * BLOB, data.end.next_multiple_of(BLOB));
+            self.offset = self.offset + blobs * BLOB;
+            self.data_end = data.end.next_multiple_of(BLOB);
         }
         let end = if self.offset < self.data_end {
             self.data_end.min(bytes)
@@ -197,7 +201,8 @@ impl LazyFileReader {
         let length = (end - self.offset).min(buffer.len() as u64);
         contents.read(&mut buffer[..length as usize], self.offset)?;
         self.advance(length.min(self.record.data_bytes.saturating_sub(self.given)));
-        (self.offset, self.given) = (self.offset + length, self.given + length);
+        self.offset += length;
+        self.given += length;
         Ok(length as usize)
     }
 

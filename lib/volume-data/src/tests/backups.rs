@@ -69,7 +69,8 @@ fn restic_checks_and_restores_a_backup() {
 
 #[test]
 fn two_volumes_have_one_pause_and_one_time() {
-    let (a, b) = (Site::new(), Site::new());
+    let a = Site::new();
+    let b = Site::new();
     let mut messages = Vec::new();
     let job = backup_job(&[&a, &b], a.scratch());
     let outcome = order(&job, TUNING, &[&a.repository, &b.repository], |message| {
@@ -140,7 +141,8 @@ fn exchanged_directories_with_equal_files_are_noticed() {
     }
     assert_eq!(times("a/file"), times("b/file"));
     let exchange = || {
-        let (a, b) = (site.files.join("a"), site.files.join("b"));
+        let a = site.files.join("a");
+        let b = site.files.join("b");
         rustix::fs::renameat_with(
             rustix::fs::CWD,
             a,
@@ -170,7 +172,8 @@ fn a_file_that_the_live_pass_could_not_read_is_captured() {
     let site = Site::new();
     site.write("a/file", "content");
     cool_down();
-    let (there, away) = (site.files.join("a"), site.files.join("away"));
+    let there = site.files.join("a");
+    let away = site.files.join("away");
     let mut rename = Some((there.clone(), away.clone()));
     site.repository.on_call(move |_, path| {
         rename
@@ -205,10 +208,8 @@ fn writes_to_a_mapped_file_are_noticed() {
     let Ok(mut python) = python.spawn() else {
         return skipped::report!("python3 is not installed");
     };
-    let (mut input, mut output) = (
-        python.stdin.take().unwrap(),
-        BufReader::new(python.stdout.take().unwrap()),
-    );
+    let mut input = python.stdin.take().unwrap();
+    let mut output = BufReader::new(python.stdout.take().unwrap());
     let mut write = move || {
         writeln!(input).unwrap();
         assert_eq!(output.read_line(&mut String::new()).unwrap(), 1);
@@ -273,7 +274,8 @@ fn holes_and_sockets_survive_a_capture_and_a_restore() {
 fn islands(path: &Path) -> (u64, Vec<(u64, u8)>) {
     let file = Arc::new(fs::File::open(path).unwrap());
     let contents = FileContents::of_copy(file.clone(), 0..file.metadata().unwrap().len());
-    let (mut found, mut offset) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut offset = 0;
     while let Some(data) = contents.next_data(offset).unwrap() {
         let mut bytes = vec![0; (data.end - data.start) as usize];
         contents.read(&mut bytes, data.start).unwrap();
@@ -359,8 +361,10 @@ fn terabytes_of_holes_are_neither_read_nor_written() {
 
 #[test]
 fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
-    let (site, calls) = (Site::new(), Arc::new(AtomicUsize::new(0)));
-    let (cache, counted) = (site.empty_directory(), calls.clone());
+    let site = Site::new();
+    let calls = Arc::new(AtomicUsize::new(0));
+    let cache = site.empty_directory();
+    let counted = calls.clone();
     site.repository.on_call(move |_, _| {
         counted.fetch_add(1, Ordering::Relaxed);
         Ok(())

@@ -18,7 +18,8 @@ impl Drop for Mount {
 
 /// Moves the volume into a new image. The result must be dropped before the site.
 fn mount_image(site: &mut Site) -> Option<Mount> {
-    let (image, mount) = (site.directory.path().join("image"), site.empty_directory());
+    let image = site.directory.path().join("image");
+    let mount = site.empty_directory();
     fs::File::create(&image).unwrap().set_len(320 << 20).unwrap();
     let run = |command: &mut Command| command.output().is_ok_and(|output| output.status.success());
     if !run(Command::new("mkfs.xfs").arg(&image))
@@ -108,7 +109,8 @@ fn has_empty_clone(directory: &Path) -> bool {
 
 #[test]
 fn a_mount_in_a_volume_is_left_out_with_a_warning() {
-    let (site, outside) = (Site::new(), Site::new());
+    let site = Site::new();
+    let outside = Site::new();
     outside.write("secret", "outside");
     site.write("mounted/hidden", "inside");
     if rustix::mount::mount_bind(&outside.files, site.files.join("mounted")).is_err() {

@@ -256,7 +256,8 @@ fn no_step_writes_outside_of_the_volume() {
 /// The live pass has listed a file, and finds a link to the outside or a FIFO in its place when it opens it.
 #[test]
 fn a_backup_opens_nothing_but_the_files_that_it_has_listed() {
-    let (site, outside) = (Site::new(), Site::new());
+    let site = Site::new();
+    let outside = Site::new();
     outside.write("file", Random(0).bytes(200_000));
     ["directory/file", "file", "fifo"]
         .into_iter()

@@ -9,7 +9,8 @@ use crate::jobs::PRUNE_GRACE;
 /// Fails the call with this number, or also all later ones. Returns whether that call has been made.
 fn fail_at(repository: &Memory, number: usize, is_lasting: bool) -> Arc<AtomicBool> {
     let has_failed = Arc::new(AtomicBool::new(false));
-    let (flag, mut numbers) = (has_failed.clone(), 0..);
+    let flag = has_failed.clone();
+    let mut numbers = 0..;
     repository.on_call(move |_, _| match numbers.next().unwrap() {
         next if next == number || (is_lasting && next > number) => {
             flag.store(true, Ordering::SeqCst);
@@ -33,7 +34,8 @@ fn prune(forget: &[&str], grace: Duration) -> RepositoryTask {
 
 /// Returns the first and the second backup. They share a file in a pack of which the second needs only a part.
 fn with_two_backups() -> (Site, SnapshotId, (SnapshotId, Description)) {
-    let (site, mut random) = (Site::new(), Random(0));
+    let site = Site::new();
+    let mut random = Random(0);
     site.write("kept", random.bytes(20_000));
     site.write("replaced", random.bytes(300_000));
     let (first, _) = site.back_up();
@@ -104,15 +106,15 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
 
 #[test]
 fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none() {
-    let ((a, _, (earlier, expected)), b) = (with_two_backups(), Site::new());
-    let (files, empty) = (a.repository.files(), b.repository.files());
+    let (a, _, (earlier, expected)) = with_two_backups();
+    let b = Site::new();
+    let files = a.repository.files();
+    let empty = b.repository.files();
     a.write("new", "content");
     cool_down();
     for number in 0.. {
-        (
-            *a.repository.files.lock().unwrap(),
-            *b.repository.files.lock().unwrap(),
-        ) = (files.clone(), empty.clone());
+        *a.repository.files.lock().unwrap() = files.clone();
+        *b.repository.files.lock().unwrap() = empty.clone();
         let has_failed = fail_at(&a.repository, number, false);
         let result = order(
             &backup_job(&[&b, &a], a.scratch()),

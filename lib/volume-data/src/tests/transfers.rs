@@ -81,7 +81,8 @@ fn only_the_changed_pieces_of_a_file_are_sent_while_it_is_stopped() {
         .open(site.files.join("table"))
         .unwrap();
     table.set_len(64 << 20).unwrap();
-    let (mut marks, mut progress) = (Vec::new(), CommandProgress::default());
+    let mut marks = Vec::new();
+    let mut progress = CommandProgress::default();
     let copy = transfer(
         &site,
         TUNING,

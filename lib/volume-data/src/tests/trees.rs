@@ -88,7 +88,8 @@ impl Random {
                 .filter(|path| path.symlink_metadata().is_ok_and(|metadata| is(&metadata)))
                 .collect()
         };
-        let (directories, files) = (of_type(fs::Metadata::is_dir), of_type(fs::Metadata::is_file));
+        let directories = of_type(fs::Metadata::is_dir);
+        let files = of_type(fs::Metadata::is_file);
         let new = self
             .pick(&directories)?
             .join(OsStr::from_bytes(self.pick(&NAMES)?));
@@ -121,7 +122,8 @@ impl Random {
             }
             15 | 16 => fs::rename(self.pick(&all[1..])?, new),
             17 => {
-                let (a, b) = (self.pick(&all[1..])?, self.pick(&all[1..])?);
+                let a = self.pick(&all[1..])?;
+                let b = self.pick(&all[1..])?;
                 Ok(rustix::fs::renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE)?)
             }
             18 => self.pick(&all[1..]).and_then(|path| match paths(path).len() {
@@ -141,10 +143,8 @@ impl Random {
                 .set_modified(UNIX_EPOCH + Duration::from_nanos(self.below(1 << 60))),
             22 => Ok(rustix::fs::lremovexattr(*self.pick(&plain)?, "user.a")?),
             _ => {
-                let (acl, default) = (
-                    ("system.posix_acl_access", ACL),
-                    ("system.posix_acl_default", ACL),
-                );
+                let acl = ("system.posix_acl_access", ACL);
+                let default = ("system.posix_acl_default", ACL);
                 let attributes = [
                     ("user.a", &b"\0\xff"[..]),
                     ("user.b", b""),
@@ -185,7 +185,9 @@ impl Random {
 impl Application {
     pub fn start(root: &Path, seed: u64) -> Self {
         let is_running = Arc::new(Mutex::new(true));
-        let (watched, path, mut random) = (Arc::downgrade(&is_running), root.to_owned(), Random(!seed));
+        let watched = Arc::downgrade(&is_running);
+        let path = root.to_owned();
+        let mut random = Random(!seed);
         let thread = std::thread::spawn(move || {
             while let Some(is_running) = watched.upgrade() {
                 let is_running = is_running.lock().unwrap();
@@ -224,10 +226,8 @@ impl Drop for Application {
 pub fn describe(root: &Path) -> Description {
     let mut first_names = HashMap::new();
     let line = |path: PathBuf| {
-        let (metadata, relative) = (
-            path.symlink_metadata().unwrap(),
-            path.strip_prefix(root).unwrap().to_owned(),
-        );
+        let metadata = path.symlink_metadata().unwrap();
+        let relative = path.strip_prefix(root).unwrap().to_owned();
         let first = first_names.entry(metadata.ino()).or_insert(relative.clone());
         let mut hasher = DefaultHasher::new();
         hasher.write(&if metadata.is_file() {
@@ -245,7 +245,8 @@ pub fn describe(root: &Path) -> Description {
             metadata.mtime(),
             metadata.mtime_nsec(),
         );
-        let (mode, target) = (metadata.mode(), path.read_link().ok());
+        let mode = metadata.mode();
+        let target = path.read_link().ok();
         (
             relative,
             format!(
@@ -269,7 +270,8 @@ pub fn assert_same(actual: &Description, expected: &Description, seed: u64) {
 }
 
 fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
-    let (mut names, mut value) = ([0; 1024], [0; 1024]);
+    let mut names = [0; 1024];
+    let mut value = [0; 1024];
     let length = rustix::fs::llistxattr(path, &mut names[..]).unwrap();
     let names = str::from_utf8(&names[..length]).unwrap().split_terminator('\0');
     let pair = |name: &str| {

@@ -88,7 +88,8 @@ impl<'a> VolumeSender<'a> {
     /// Completes each directory after those below it.
     pub fn finish(mut self) -> Result<()> {
         let (view, _) = self.sent.take().expect("each volume has a live pass");
-        let (mut records, mut open) = (view.records.records(), Vec::<FileEntry>::new());
+        let mut records = view.records.records();
+        let mut open = Vec::<FileEntry>::new();
         while let Some(ListedFile { entry, .. }) = records.take()? {
             while let Some(directory) = open.pop_if(|directory| !directory.contains(&entry.path)) {
                 self.send(&FileChange::Complete(directory))?;
@@ -173,7 +174,10 @@ impl SendPass<'_, '_> {
 
     /// The next piece of a file of the view before, up to this offset.
     fn take_piece(&mut self, file: Option<u64>, offset_max: u64) -> Result<Option<SentPiece>> {
-        let (Some(file), Some((_, pieces))) = (file, &mut self.before) else {
+        let Some(file) = file else {
+            return Ok(None);
+        };
+        let Some((_, pieces)) = &mut self.before else {
             return Ok(None);
         };
         while pieces.take_if(|piece| piece.file < file)?.is_some() {}
@@ -181,7 +185,10 @@ impl SendPass<'_, '_> {
     }
 
     fn has_pieces(&mut self, file: Option<u64>) -> Result<bool> {
-        let (Some(file), Some((_, pieces))) = (file, &mut self.before) else {
+        let Some(file) = file else {
+            return Ok(false);
+        };
+        let Some((_, pieces)) = &mut self.before else {
             return Ok(false);
         };
         while pieces.take_if(|piece| piece.file < file)?.is_some() {}
@@ -203,7 +210,8 @@ impl SendPass<'_, '_> {
 
     /// A hot file waits for a later pass, because a further name must not be linked to an inexact copy.
     fn linked(&mut self, record: &ListedFile) -> Result<()> {
-        let (entry, sender) = (&record.entry, &mut *self.sender);
+        let entry = &record.entry;
+        let sender = &mut *self.sender;
         let identity = (entry.stamp.device, entry.stamp.inode, entry.stamp.changed);
         let known = sender.linked.get(&identity).copied();
         if known.is_some() || record.content == ContentState::Hot {
@@ -282,7 +290,8 @@ impl SendPass<'_, '_> {
         patched: Option<u64>,
         range: Range<u64>,
     ) -> std::result::Result<(), SendFileError> {
-        let (offset, mut bytes) = (range.start, vec![0; (range.end - range.start) as usize]);
+        let offset = range.start;
+        let mut bytes = vec![0; (range.end - range.start) as usize];
         contents.read(&mut bytes, offset)?;
         let mut is_there = false;
         if contents.bytes() > PIECE_BYTES && !record.entry.is_linked() {

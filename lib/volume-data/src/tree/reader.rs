@@ -85,10 +85,8 @@ impl VolumeWalk<'_> {
         let Some(entry) = self.tolerate(known.map_or_else(read, Ok), path)? else {
             return Ok(());
         };
-        let (is_directory, data_bytes) = (
-            entry.is_directory(),
-            entry.bytes().min(status.stx_blocks.saturating_mul(512)),
-        );
+        let is_directory = entry.is_directory();
+        let data_bytes = entry.bytes().min(status.stx_blocks.saturating_mul(512));
         visit.found(FoundEntry {
             entry,
             is_known,
@@ -152,7 +150,9 @@ fn kind(parent: BorrowedFd<'_>, name: &[u8], status: &Statx) -> rustix::io::Resu
 
 fn attributes(parent: BorrowedFd<'_>, name: &[u8]) -> rustix::io::Result<Vec<(Bytes, Bytes)>> {
     let path = root::path_through(parent, name);
-    let (mut attributes, mut value, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut attributes = Vec::new();
+    let mut value = Vec::new();
+    let mut bytes = 0;
     for name in root::attribute_names(&path)? {
         value.resize(ATTRIBUTE_BYTES_MAX, 0_u8);
         let length = match fs::lgetxattr(&path, &*name, &mut value[..]) {

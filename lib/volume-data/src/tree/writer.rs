@@ -289,7 +289,8 @@ fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &FileEntry) -> io::R
     if stamp.user == u32::MAX || stamp.group == u32::MAX {
         return Err(io::Error::other("its owner is invalid"));
     }
-    let (user, group) = (Uid::from_raw(stamp.user), Gid::from_raw(stamp.group));
+    let user = Uid::from_raw(stamp.user);
+    let group = Gid::from_raw(stamp.group);
     fs::chownat(parent, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
     for (attribute, value) in &entry.attributes {
         match fs::lsetxattr(

@@ -43,7 +43,8 @@ pub(super) fn watch(link: &Arc<WorkerPipes>) {
         .ok()
         .and_then(|text| text.parse().ok())
         .unwrap_or(MEMORY_MIB_MAX);
-    let (watched, link) = (link.clone(), link.clone());
+    let watched = link.clone();
+    let link = link.clone();
     std::panic::set_hook(Box::new(move |panic| {
         end(&link, format!("the helper process crashed: {panic}"))
     }));
@@ -65,7 +66,8 @@ pub(super) fn watch(link: &Arc<WorkerPipes>) {
 fn end(link: &Arc<WorkerPipes>, reason: String) -> ! {
     /// The parent may not be reading, and the other threads go on meanwhile.
     const WAIT_MAX: Duration = Duration::from_millis(500);
-    let (link, (sender, sent)) = (link.clone(), std::sync::mpsc::channel());
+    let link = link.clone();
+    let (sender, sent) = std::sync::mpsc::channel();
     let _ = std::thread::Builder::new().spawn(move || sender.send(link.say(ControlMessage::Failed(reason))));
     let _ = sent.recv_timeout(WAIT_MAX);
     std::process::exit(1)
@@ -85,7 +87,8 @@ fn memory_mib() -> Option<u64> {
 /// Starts with the present processor, so that several `Worker` processes use different ones.
 fn limit_processors() -> nix::Result<()> {
     let this = Pid::from_raw(0);
-    let (allowed, first) = (sched_getaffinity(this)?, sched_getcpu()?);
+    let allowed = sched_getaffinity(this)?;
+    let first = sched_getcpu()?;
     let all = (first..CpuSet::count()).chain(0..first);
     let mut chosen = CpuSet::new();
     for processor in all

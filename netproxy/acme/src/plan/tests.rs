@@ -14,8 +14,8 @@ fn ingress(name: &str, hosts: &str) -> Value {
 fn secret(hosts: &str, directory: &str) -> Value {
     let mut params =
         rcgen::CertificateParams::new(Vec::from_iter(hosts.split(' ').map(String::from))).unwrap();
-    (params.not_before, params.not_after) =
-        (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 4, 1));
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_after = rcgen::date_time_ymd(1970, 4, 1);
     let key = rcgen::KeyPair::generate().unwrap();
     PemKeyPair {
         chain: params.self_signed(&key).unwrap().pem(),
@@ -68,10 +68,8 @@ fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal)
 
 #[test]
 fn a_certificate_is_ordered_when_it_is_missing_incomplete_or_due() {
-    let (both, stored) = (
-        [ingress("web", "a.x"), ingress("api", "c.x")],
-        secret("a.x b.x", "real"),
-    );
+    let both = [ingress("web", "a.x"), ingress("api", "c.x")];
+    let stored = secret("a.x b.x", "real");
     check(&both, None, 0, ("a.x c.x", ""));
     check(&both, Some(&stored), 0, ("a.x c.x", ""));
     check(&both[..1], Some(&stored), 59, ("", ""));
@@ -82,7 +80,8 @@ fn a_certificate_is_ordered_when_it_is_missing_incomplete_or_due() {
 
 #[test]
 fn the_secret_of_another_writer_is_never_replaced() {
-    let (mut replaced, mut foreign) = (secret("a.x", "real"), secret("a.x", "real"));
+    let mut replaced = secret("a.x", "real");
+    let mut foreign = secret("a.x", "real");
     replaced["data"] = foreign["data"].clone();
     foreign["metadata"] = json!({});
     for secret in [replaced, foreign, json!({})] {

@@ -90,7 +90,8 @@ pub fn attach<'a>(
     parent: &Value,
 ) -> Result<Vec<&'a Value>, PlanProblem> {
     let fits = |wanted: &Value, present: &Value| wanted.is_null() || wanted == present;
-    let (all, namespace) = (items(&gateway.spec["listeners"]), &route.metadata.namespace);
+    let all = items(&gateway.spec["listeners"]);
+    let namespace = &route.metadata.namespace;
     let mut listeners: Vec<(usize, &Value)> = all.iter().enumerate().collect();
     listeners.retain(|(_, listener)| {
         fits(&parent["sectionName"], &listener["name"]) && fits(&parent["port"], &listener["port"])

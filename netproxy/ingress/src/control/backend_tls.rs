@@ -27,7 +27,8 @@ pub fn of_port(
 }
 
 pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
-    let (mut gateways, mut refusal) = (BTreeSet::new(), None);
+    let mut gateways = BTreeSet::new();
+    let mut refusal = None;
     for reference in items(&policy.spec["targetRefs"])
         .iter()
         .filter(|reference| reference["kind"] == "Service")
@@ -82,7 +83,8 @@ fn oldest(context: &PlanContext<'_>, service: &ObjectKey, section: &str) -> Opti
 }
 
 fn compiled(context: &PlanContext<'_>, policy: &UntypedObject) -> Result<BackendTls, PlanProblem> {
-    let (validation, mut authorities) = (&policy.spec["validation"], String::new());
+    let validation = &policy.spec["validation"];
+    let mut authorities = String::new();
     for reference in items(&validation["caCertificateRefs"]) {
         if reference["group"] != "" || reference["kind"] != "ConfigMap" {
             return Err(("InvalidKind", "caCertificateRefs must name ConfigMaps".to_owned()));

@@ -98,10 +98,8 @@ impl HostClaims {
     /// Replaces the claims of a configuration. Returns the topics in which the first rival of a namespace has changed: only these concern
     /// other plans, however many Ingresses share a host.
     pub fn set(&mut self, name: &str, config: Option<&CompiledConfig>) -> Vec<String> {
-        let (old, new) = (
-            self.of_config.remove(name).unwrap_or_default(),
-            config.map(claims_of).unwrap_or_default(),
-        );
+        let old = self.of_config.remove(name).unwrap_or_default();
+        let new = config.map(claims_of).unwrap_or_default();
         let topics: BTreeSet<String> = old
             .keys()
             .chain(new.keys())

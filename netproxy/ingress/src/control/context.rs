@@ -222,7 +222,8 @@ impl ObjectView for CachedObject {
         let parents = items(&self.spec["parentRefs"])
             .iter()
             .map(|parent| format!("parent={}", target(parent, self)));
-        let (namespace, rules) = (&self.metadata.namespace, items(&self.spec["rules"]));
+        let namespace = &self.metadata.namespace;
+        let rules = items(&self.spec["rules"]);
         let mut groups: BTreeSet<String> = parents.chain([format!("namespace={namespace}")]).collect();
         let backends = rules.iter().flat_map(|rule| items(&rule["backendRefs"]));
         groups.extend(backends.map(|backend| format!("backend={}", target(backend, self))));

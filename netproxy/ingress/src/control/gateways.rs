@@ -65,7 +65,8 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan
             ..ConfigPlan::default()
         };
     }
-    let (refusal, counts) = (refusal(gateway), attached(context, gateway));
+    let refusal = refusal(gateway);
+    let counts = attached(context, gateway);
     let mut built = (CompiledConfig::of(gateway), ConfigBudget::default());
     built.0.settings = settings::of_listeners(context);
     // The fields around the lists.
@@ -80,10 +81,8 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan
         Ok(config) => (config, None),
         Err((_, why)) => (CompiledConfig::default(), Some(why)),
     };
-    let (address, own) = (
-        gateway.spec["addresses"][0]["value"].clone(),
-        (gateway, &gateway.status),
-    );
+    let address = gateway.spec["addresses"][0]["value"].clone();
+    let own = (gateway, &gateway.status);
     let entries = plan::addresses(
         context,
         &plan::name_of(PlanInputKind::Gateway, &gateway.metadata.key()),
@@ -148,7 +147,8 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan
 
 /// The number of routes of each listener.
 fn attached<'a>(context: &PlanContext<'_>, gateway: &'a UntypedObject) -> BTreeMap<&'a str, usize> {
-    let (key, mut counts) = (gateway.metadata.key(), BTreeMap::new());
+    let key = gateway.metadata.key();
+    let mut counts = BTreeMap::new();
     for kind in ROUTES {
         for route in context.group(kind, &format!("parent={key}")) {
             let parents = attach::parents(&route).filter(|parent| target(parent, &route) == key);
@@ -173,7 +173,8 @@ fn listener(
     given: &Value,
     config: Option<&mut (CompiledConfig, ConfigBudget)>,
 ) -> Value {
-    let (compiled, kinds) = (attach::compiled(gateway, given), attach::kinds(given));
+    let compiled = attach::compiled(gateway, given);
+    let kinds = attach::kinds(given);
     let conflicts = attach::conflicts(gateway, given);
     let refusal = match attach::is_http(given) || attach::is_passthrough(given) {
         true => conflicts.then(|| {
@@ -248,7 +249,8 @@ fn add(
     listener: ListenerConfig,
     secret: Option<&CachedObject>,
 ) -> Result<(), PlanProblem> {
-    let (address, host) = (listener.address.clone(), listener.host.clone());
+    let address = listener.address.clone();
+    let host = listener.host.clone();
     let pair = secret.map(CachedObject::pair);
     let known = config
         .certificates

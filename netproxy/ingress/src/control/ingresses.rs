@@ -282,7 +282,8 @@ impl<'a> IngressCompiler<'a> {
 
     fn config(&mut self) -> Result<CompiledConfig, PlanProblem> {
         let is_exclusive = settings::refuses_shared_hosts(self.context);
-        let (contested, mut reader) = (self.contested(is_exclusive), AnnotationReader::of(self.ingress));
+        let contested = self.contested(is_exclusive);
+        let mut reader = AnnotationReader::of(self.ingress);
         let is_canary = self.applies_annotations && traffic::canary(&mut reader).is_some();
         if is_canary {
             reader.ignore_unread("a canary has the annotations of the Ingress with the same host and path");
@@ -302,7 +303,8 @@ impl<'a> IngressCompiler<'a> {
         if is_canary {
             return Ok(CompiledConfig::of(self.ingress));
         }
-        let (certificates, streams) = (self.certificates()?, self.streams(&contested)?);
+        let certificates = self.certificates()?;
+        let streams = self.streams(&contested)?;
         budget::checked(CompiledConfig {
             routes: self.routes(&certificates)?,
             streams,
@@ -323,12 +325,15 @@ impl<'a> IngressCompiler<'a> {
 
     /// Returns the hosts that other namespaces have, and warns about all that they name.
     fn contested(&mut self, refuses: bool) -> Vec<String> {
-        let (context, metadata, spec) = (self.context, &self.ingress.metadata, &self.ingress.spec);
+        let context = self.context;
+        let metadata = &self.ingress.metadata;
+        let spec = &self.ingress.spec;
         let routed = items(&spec["rules"]).iter().map(|rule| text(&rule["host"]));
         let named = routed
             .chain(secured(self.ingress).flat_map(hosts_of))
             .chain(spec["defaultBackend"].is_object().then_some(""));
-        let (name, mut contested) = (plan::name_of(PlanInputKind::Ingress, &metadata.key()), Vec::new());
+        let name = plan::name_of(PlanInputKind::Ingress, &metadata.key());
+        let mut contested = Vec::new();
         for host in named.collect::<BTreeSet<_>>() {
             let Some(rival) = context.rival(host, &metadata.namespace) else {
                 continue;
@@ -346,7 +351,8 @@ impl<'a> IngressCompiler<'a> {
     /// Whether each rule has a host that one of the certificates without hosts names. It then does not matter which namespace
     /// has the default certificate.
     fn needs_no_default(&self) -> bool {
-        let (spec, namespace) = (&self.ingress.spec, &self.ingress.metadata.namespace);
+        let spec = &self.ingress.spec;
+        let namespace = &self.ingress.metadata.namespace;
         let unlisted = secured(self.ingress).filter(|tls| items(&tls["hosts"]).is_empty());
         let secrets = BTreeSet::from_iter(unlisted.map(|tls| text(&tls["secretName"])));
         let found = |name| plan::certificate(self.context, &ObjectKey::new(namespace, name)).ok();
@@ -367,8 +373,9 @@ impl<'a> IngressCompiler<'a> {
 
     /// One for each Secret, however often it is named. The first usable Secret of a host counts.
     fn certificates(&mut self) -> Result<Vec<CertificateConfig>, PlanProblem> {
-        let (mut certificates, mut positions, mut taken) =
-            (Vec::new(), BTreeMap::new(), self.refused.clone());
+        let mut certificates = Vec::new();
+        let mut positions = BTreeMap::new();
+        let mut taken = self.refused.clone();
         for tls in secured(self.ingress) {
             let name = text(&tls["secretName"]);
             let found = plan::certificate(

@@ -165,7 +165,8 @@ pub fn permitted(
     (kind, from): (PlanInputKind, &UntypedObject),
     (to_kind, to): (&str, &ObjectKey),
 ) -> Result<(), PlanProblem> {
-    let (kind, namespace) = (kind.resource().kind, &from.metadata.namespace);
+    let kind = kind.resource().kind;
+    let namespace = &from.metadata.namespace;
     let is_from = |entry: &Value| {
         entry["group"] == GATEWAY_GROUP && entry["kind"] == *kind && entry["namespace"] == *namespace
     };
@@ -199,7 +200,8 @@ pub fn status_by_parent(
     parents: Vec<(&Value, Option<PlanProblem>)>,
     [refusal, unresolved]: [Option<PlanProblem>; 2],
 ) -> Value {
-    let (old, mut own) = (items(&route.status[list]), Vec::new());
+    let old = items(&route.status[list]);
+    let mut own = Vec::new();
     for (parent, detached) in parents {
         let is_same =
             |status: &&Value| status["controllerName"] == CONTROLLER && status[reference] == *parent;

@@ -57,10 +57,12 @@ impl IngressPlanner {
             waiting: Mutex::default(),
             indexes: Mutex::default(),
         };
-        let (mut caches, changes) = (BTreeMap::new(), Arc::new(changes));
+        let mut caches = BTreeMap::new();
+        let changes = Arc::new(changes);
         queue.add(queued(PlanInputKind::IngressClass, &ObjectKey::default()));
         for kind in PlanInputKind::all() {
-            let (cache, changes) = (Cache::new(), changes.clone());
+            let cache = Cache::new();
+            let changes = changes.clone();
             cache.on_change(move |change| {
                 lock(&changes.waiting).push((kind, [change.old.cloned(), change.new.cloned()]));
                 changes.index_unless_locked();
@@ -128,7 +130,8 @@ impl IngressPlanner {
         let read = context.read.into_inner();
         let is_complete = !context.has_gap.get() && read.iter().all(|(kind, _)| filled.contains(kind));
         readers.set(queued, if plan.is_some() { read } else { BTreeSet::new() });
-        let (plan, lacks_room) = (plan.unwrap_or_default(), context.lacks_room.get());
+        let plan = plan.unwrap_or_default();
+        let lacks_room = context.lacks_room.get();
         // The next plan of the namespace can precede the write of this one.
         if is_complete && !plan.keeps_config {
             shares.set(&own.name, plan.config.as_ref());
@@ -203,10 +206,8 @@ fn concerned(
         .or(old.as_ref())
         .filter(|_| kind == PlanInputKind::CompiledConfig)
     {
-        let (name, config) = (
-            &latest.metadata.name,
-            new.as_ref().and_then(|secret| CompiledConfig::decode(secret)),
-        );
+        let name = &latest.metadata.name;
+        let config = new.as_ref().and_then(|secret| CompiledConfig::decode(secret));
         shares.set(name, config.as_ref());
         if name.starts_with(INGRESS) {
             keys = readers.of_topics(kind, claims.set(name, config.as_ref()));

@@ -36,7 +36,8 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
         .iter()
         .map(|given| budget.take(rule(given, &mut resolve)?))
         .collect();
-    let (mut places, mut parents) = (Ok(Vec::new()), Vec::new());
+    let mut places = Ok(Vec::new());
+    let mut parents = Vec::new();
     for parent in attach::parents(route) {
         let gateway = context.get(PlanInputKind::Gateway, &target(parent, route));
         let Some(gateway) = gateway.filter(|gateway| attach::is_ours(context, gateway)) else {
@@ -56,14 +57,12 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
     }
     // A route that has become too large loses its configuration, which may rely on a ReferenceGrant that no longer exists.
     let config = rules.and_then(|rules| {
-        let (routes, config) = (
-            vec![RouteConfig {
-                places: places?,
-                rules,
-                client_auth: None,
-            }],
-            CompiledConfig::of(route),
-        );
+        let routes = vec![RouteConfig {
+            places: places?,
+            rules,
+            client_auth: None,
+        }];
+        let config = CompiledConfig::of(route);
         budget::checked(match kind {
             PlanInputKind::TlsRoute => CompiledConfig {
                 streams: routes,
@@ -239,7 +238,8 @@ fn anchored(source: &str) -> Result<String, PlanProblem> {
 }
 
 fn pair(given: &Value) -> Result<ValueMatch, PlanProblem> {
-    let (value, is_pattern) = (text(&given["value"]), given["type"] == "RegularExpression");
+    let value = text(&given["value"]);
+    let is_pattern = given["type"] == "RegularExpression";
     let value = if is_pattern {
         anchored(value)?
     } else {
@@ -254,12 +254,10 @@ fn pair(given: &Value) -> Result<ValueMatch, PlanProblem> {
 
 /// In an HTTPRoute `method` is a string, and in a GRPCRoute an object that stands for a path.
 fn matched(given: &Value) -> Result<RouteMatch, PlanProblem> {
-    let (path, method, headers, query) = (
-        &given["path"],
-        &given["method"],
-        items(&given["headers"]),
-        items(&given["queryParams"]),
-    );
+    let path = &given["path"];
+    let method = &given["method"];
+    let headers = items(&given["headers"]);
+    let query = items(&given["queryParams"]);
     let source = match (text(&path["type"]), text(&method["type"])) {
         ("RegularExpression", _) => Some(text(&path["value"]).to_owned()),
         (_, "RegularExpression") => Some(

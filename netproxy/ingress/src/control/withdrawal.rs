@@ -40,15 +40,13 @@ pub async fn withdraw(
     };
     let [namespace, name, uid] =
         ["namespace", "name", "uid"].map(|field| text(&object["metadata"][field]).to_owned());
-    let (metadata, resource) = (
-        ObjectMetadata {
-            namespace,
-            name,
-            uid,
-            ..ObjectMetadata::default()
-        },
-        kind.resource(),
-    );
+    let metadata = ObjectMetadata {
+        namespace,
+        name,
+        uid,
+        ..ObjectMetadata::default()
+    };
+    let resource = kind.resource();
     patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
     client
         .patch(
@@ -73,13 +71,11 @@ pub async fn withdraw(
 
 /// Withdraws the status of all objects, in a cluster whose controller is switched off. One failure does not stop the others.
 pub async fn withdraw_all(client: &Client, recorder: &EventRecorder) -> Result<(), kube::Error> {
-    let (cause, mut result) = (
-        WithdrawalCause {
-            why: "the servers run with --disable ingress",
-            was_compiled: false,
-        },
-        Ok(()),
-    );
+    let cause = WithdrawalCause {
+        why: "the servers run with --disable ingress",
+        was_compiled: false,
+    };
+    let mut result = Ok(());
     let balancers = [("fieldSelector", "spec.type=LoadBalancer")];
     let balancers = client.list::<Value>(&SERVICES, "", &balancers).await?.items;
     for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway]
@@ -218,9 +214,11 @@ mod tests {
             ("nginx", "nginx", "nginx", 443, "192.0.2.2", true),
         ] {
             let metadata = json!({"managedFields": [{"manager": manager, "fieldsV1": fields}]});
-            let (spec, own) = (json!({"ingressClassName": class}), status("192.0.2.1"));
+            let spec = json!({"ingressClassName": class});
+            let own = status("192.0.2.1");
             let ingress = json!({"metadata": metadata, "spec": spec, "status": own});
-            let (spec, own) = (json!({"ports": [{"port": port}]}), status(ip));
+            let spec = json!({"ports": [{"port": port}]});
+            let own = status(ip);
             let service = json!({"metadata": {"namespace": namespace}, "spec": spec, "status": own});
             assert_eq!(
                 is_taken_over(&ingress, &[service]),

@@ -40,10 +40,8 @@ fn cluster(shared_hosts: &str) -> OfflineIngress {
     cluster.apply(&ingress_class());
     set(&mut cluster, shared_hosts);
     for namespace in ["a", "b", "c"] {
-        let (metadata, port) = (
-            json!({"namespace": namespace, "name": "web"}),
-            json!({"port": 80, "protocol": "TCP"}),
-        );
+        let metadata = json!({"namespace": namespace, "name": "web"});
+        let port = json!({"port": 80, "protocol": "TCP"});
         cluster.apply(&json!({"kind": "Service", "metadata": metadata, "spec": {"ports": [port]}}));
     }
     cluster
@@ -79,7 +77,8 @@ fn backend() -> Value {
 /// or `default`.
 fn ingress(key: &str, words: &str) -> Value {
     let (namespace, name) = key.split_once('/').unwrap();
-    let (mut rules, mut tls) = (Vec::new(), Vec::new());
+    let mut rules = Vec::new();
+    let mut tls = Vec::new();
     for word in words.split_whitespace() {
         tls.extend(
             word.strip_prefix("tls=")
@@ -242,7 +241,8 @@ fn the_oldest_claim_keeps_a_host_and_not_the_oldest_ingress() {
 /// Configurations of an earlier version do not say which namespace has a host.
 #[test]
 fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
-    let (mut earlier, mut cluster) = (cluster("warn"), cluster("refuse"));
+    let mut earlier = cluster("warn");
+    let mut cluster = cluster("refuse");
     apply(&mut earlier, "b/2002", "x.example/login");
     apply(&mut cluster, "a/2001", "x.example/");
     let secret = earlier.planner.caches[&PlanInputKind::CompiledConfig]
@@ -563,10 +563,8 @@ fn a_certificate_of_version_1_is_served_only_with_its_own_key() {
 
 #[test]
 fn the_configurations_of_a_namespace_have_a_limit_together() {
-    let (mut cluster, metadata) = (
-        cluster("warn"),
-        json!({"namespace": "kube-system", "name": "kontiki-settings"}),
-    );
+    let mut cluster = cluster("warn");
+    let metadata = json!({"namespace": "kube-system", "name": "kontiki-settings"});
     cluster
         .apply(&json!({"kind": "ConfigMap", "metadata": metadata, "data": {"ingress-annotations": "apply"}}));
     let mut is_served = |key: &str, patterns: usize| {

@@ -47,10 +47,8 @@ const SENDING_BYTES: usize = 64 << 10;
 
 /// The certificate for names without one. Load balancers that encrypt without verifying rely on it.
 static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
-    let (key, mut fields) = (
-        rcgen::KeyPair::generate().ok()?,
-        rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?,
-    );
+    let key = rcgen::KeyPair::generate().ok()?;
+    let mut fields = rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?;
     fields.distinguished_name.push(
         rcgen::DnType::CommonName,
         "Kontiki has no certificate for this host",
@@ -85,7 +83,8 @@ pub async fn serve(
         let (Some(connection), Ok(stream)) = (proxy.connections.admit(from.ip()), stream.into_std()) else {
             continue;
         };
-        let (worker, generation) = (workers.least_busy(), proxy.drain.generation());
+        let worker = workers.least_busy();
+        let generation = proxy.drain.generation();
         let session = ClientSession {
             proxy: proxy.clone(),
             worker: worker.clone(),
@@ -120,7 +119,8 @@ async fn serve_connection(
     connection: TrackedConnection,
     closing: CancellationToken,
 ) -> io::Result<()> {
-    let (deadline, mut ahead) = (Instant::now() + OPENING_MAX, BytesMut::new());
+    let deadline = Instant::now() + OPENING_MAX;
+    let mut ahead = BytesMut::new();
     let opened = closing.run_until_cancelled(TrackedStream::opened(
         TcpStream::from_std(stream)?,
         &connection,
@@ -165,10 +165,8 @@ async fn serve_connection(
     } else {
         Box::new(ReplayedStream::new(ahead.freeze(), socket))
     };
-    let (stream, session) = (
-        ClientStream::new(stream, session.state.clone()),
-        Arc::new(session),
-    );
+    let stream = ClientStream::new(stream, session.state.clone());
+    let session = Arc::new(session);
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().title_case_headers(true);
     builder.http2().max_send_buf_size(SENDING_BYTES);
@@ -183,7 +181,8 @@ async fn handshake(
     name: &str,
     socket: impl ByteStream,
 ) -> io::Result<Box<dyn ByteStream>> {
-    let (table, address) = (&session.proxy.table, &session.address);
+    let table = &session.proxy.table;
+    let address = &session.address;
     let asking = table.verifier(address, name).map(|verifier| {
         let mut config = tls_config(tls.cert_resolver.clone(), verifier);
         listener::forbid_resumption(&mut config);

@@ -109,10 +109,8 @@ impl ServerCertVerifier for BackendVerifier {
         let Some(authorities) = &self.authorities else {
             return Ok(ServerCertVerified::assertion());
         };
-        let (parsed, algorithms) = (
-            ParsedCertificate::try_from(certificate)?,
-            PROVIDER.signature_verification_algorithms.all,
-        );
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let algorithms = PROVIDER.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, now, algorithms)?;
         let has = |wanted: &String| match ServerName::try_from(wanted.as_str()) {
             Ok(name) => verify_server_name(&parsed, &name).is_ok(),

@@ -62,7 +62,8 @@ impl PresentedChain {
         if let Some((.., verdict)) = known {
             return verdict;
         }
-        let (chain, verifying) = (self.chain.clone(), verifier.clone());
+        let chain = self.chain.clone();
+        let verifying = verifier.clone();
         let verdict = effort
             .pooled(namespace, move |budget| verifying.verify(&chain, budget))
             .await?;
@@ -101,7 +102,8 @@ impl ClientVerifier {
 
     /// The headers for a valid chain, and its subject.
     fn describe(&self, chain: &[CertificateDer<'_>]) -> Result<(HeaderMap, String), ProxyRefusal> {
-        let (mut values, mut subject) = (Vec::new(), String::new());
+        let mut values = Vec::new();
+        let mut subject = String::new();
         if let [own, intermediates @ ..] = chain {
             let intermediates = &intermediates[..intermediates.len().min(self.config.intermediates_max)];
             let result = match self

@@ -53,10 +53,8 @@ pub fn granted(cors: &Cors, request: &HeaderMap) -> Vec<(HeaderName, HeaderValue
             allowed
         }
     });
-    let (credentials, age) = (
-        if cors.allows_credentials { "true" } else { "" },
-        cors.age_seconds.to_string(),
-    );
+    let credentials = if cors.allows_credentials { "true" } else { "" };
+    let age = cors.age_seconds.to_string();
     let pairs = GRANTS
         .into_iter()
         .zip([origin, credentials, methods, headers, &cors.exposed, &age]);

@@ -52,7 +52,8 @@ impl IngressMetrics {
     }
 
     pub fn write(&self, out: &mut MetricsPage) {
-        let (services, name) = (self.services(), "kontiki_ingress_requests_total");
+        let services = self.services();
+        let name = "kontiki_ingress_requests_total";
         out.family(name, "counter", "Requests to Ingresses and Gateways.");
         for (service, (codes, ..)) in services.iter() {
             codes.iter().for_each(|(code, count)| {

@@ -158,7 +158,8 @@ pub fn other_readings(path: &str) -> Vec<String> {
     let bare = |path: &str| each_segment(path, |segment| segment.split(';').next().unwrap_or_default());
     let decoded = percent::decode_lossy(path);
     let slashed = decoded.replace('\\', "/");
-    let (bare_path, bare_slashed) = (bare(path), bare(&slashed));
+    let bare_path = bare(path);
+    let bare_slashed = bare(&slashed);
     let all: [&str; 4] = [
         &decoded,
         &percent::decode_lossy(&bare_path),
@@ -206,10 +207,8 @@ pub fn replaced(target: &UrlChange, matched: &RouteMatch, uri: &Uri) -> String {
 
 /// The beginning of the URL of a redirect, for a request with this scheme, host and port.
 pub fn origin(target: &UrlChange, (scheme, host, port): (&str, &str, u16)) -> String {
-    let (scheme, host) = (
-        target.scheme.as_deref().unwrap_or(scheme),
-        target.hostname.as_deref().unwrap_or(host),
-    );
+    let scheme = target.scheme.as_deref().unwrap_or(scheme);
+    let host = target.hostname.as_deref().unwrap_or(host);
     let usual = if scheme == "https" { 443 } else { 80 };
     match target
         .port

@@ -68,11 +68,13 @@ impl<'a> WorkBudget<'a> {
     ) -> Result<T, ProxyRefusal> {
         self.hold.assign(namespace);
         let waiting = tokio::time::timeout(WAITING_MAX, self.turns.take(namespace, self.hold.client()));
-        let (turn, left) = (waiting.await.map_err(|_| BUSY)?, self.pooled.load(Relaxed));
+        let turn = waiting.await.map_err(|_| BUSY)?;
+        let left = self.pooled.load(Relaxed);
         let gone = CancellationToken::new();
         let _request = gone.clone().drop_guard();
         let working = tokio::task::spawn_blocking(move || {
-            let (_turn, is_gone) = (turn, || gone.is_cancelled());
+            let _turn = turn;
+            let is_gone = || gone.is_cancelled();
             let mut budget = MatchBudget::new(left, POOLED_MAX.1).cancelled_by(&is_gone);
             (work(&mut budget), budget.spent())
         });
@@ -90,7 +92,8 @@ impl<'a> WorkBudget<'a> {
         if let Ok(matches) = self.inline(|budget| pattern.matches(text, budget)) {
             return Ok(matches);
         }
-        let (pattern, text) = (pattern.clone(), text.to_owned());
+        let pattern = pattern.clone();
+        let text = text.to_owned();
         Box::pin(self.pooled(namespace, move |budget| pattern.matches(&text, budget))).await
     }
 
@@ -130,7 +133,8 @@ mod tests {
 
     #[tokio::test]
     async fn work_has_one_budget_for_a_request_and_ends_with_it() {
-        let (turns, namespace) = (FairSemaphore::new(1, 1), Arc::from("a"));
+        let turns = FairSemaphore::new(1, 1);
+        let namespace = Arc::from("a");
         let hold = netproxy::shares::CapacityPool::new(0, 0).enter([127, 0, 0, 1].into(), None);
         let effort = || WorkBudget::new(&turns, &hold);
         let first = effort();
@@ -142,19 +146,18 @@ mod tests {
                 expected
             );
         }
-        let ((started, start), (resume, resumed), (ended, end)) = (
-            tokio::sync::oneshot::channel(),
-            std::sync::mpsc::channel(),
-            tokio::sync::oneshot::channel(),
-        );
-        let (second, work) = (effort(), move |budget: &mut MatchBudget<'_>| {
+        let (started, start) = tokio::sync::oneshot::channel();
+        let (resume, resumed) = std::sync::mpsc::channel();
+        let (ended, end) = tokio::sync::oneshot::channel();
+        let second = effort();
+        let work = move |budget: &mut MatchBudget<'_>| {
             started.send(()).unwrap();
             resumed.recv().unwrap();
             ended
                 .send((0..POOLED_MAX.0).try_for_each(|_| budget.spend(1)))
                 .unwrap();
             Ok(())
-        });
+        };
         tokio::select! {
             _ = second.pooled(&namespace, work) => panic!("the work waits"),
             _ = start => resume.send(()).unwrap(),

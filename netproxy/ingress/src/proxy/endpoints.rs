@@ -144,7 +144,8 @@ impl EndpointTable {
         let mut services = self.0.write().expect("no writer panics");
         for (slice, addresses) in [(old, None), (new, addresses)] {
             let Some(slice) = slice else { continue };
-            let (key, name) = (slice.service().to_string(), slice.metadata.name.as_str().into());
+            let key = slice.service().to_string();
+            let name = slice.metadata.name.as_str().into();
             let service = services.entry(key.clone()).or_default();
             service.remove(&name);
             addresses
@@ -218,7 +219,8 @@ mod tests {
 
     #[test]
     fn all_ports_have_all_endpoints_and_terminating_ones_come_last() {
-        let (endpoints, own) = (EndpointTable::default(), [[127, 0, 0, 1].into()]);
+        let endpoints = EndpointTable::default();
+        let own = [[127, 0, 0, 1].into()];
         let backend = BackendConfig {
             service: "a/web".to_owned(),
             port: "p200".to_owned(),

@@ -81,7 +81,8 @@ impl Http1Connection {
     ) -> io::Result<Response<()>> {
         self.charge = Some(hold.charge(0));
         self.begin(head, body)?;
-        let (has_body, mut examined) = (self.upload.is_some(), 0_usize);
+        let has_body = self.upload.is_some();
+        let mut examined = 0_usize;
         let mut has_begun = false;
         let found = std::future::poll_fn(|context| {
             if !std::mem::replace(&mut has_begun, true) {
@@ -161,13 +162,15 @@ impl Http1Connection {
             if self.input_peak + self.output.capacity() > 2 * READ_BYTES[0] {
                 (self.input, self.output, self.input_peak) = Default::default();
             }
-            (self.room, self.charge) = (READ_BYTES[0], None);
+            self.room = READ_BYTES[0];
+            self.charge = None;
             release(self);
         }
     }
 
     fn begin(&mut self, head: &Parts, body: ProxyBody) -> io::Result<()> {
-        let (out, query) = (&mut self.output, head.uri.query());
+        let out = &mut self.output;
+        let query = head.uri.query();
         for part in [
             head.method.as_str(),
             " ",
@@ -206,7 +209,8 @@ impl Http1Connection {
             Some(length) => write!(out, "Content-Length: {length}\r\n\r\n")?,
             None => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n"),
         }
-        (self.upload, self.needs_flush) = ((length != Some(0)).then_some((body, length)), true);
+        self.upload = (length != Some(0)).then_some((body, length));
+        self.needs_flush = true;
         Ok(())
     }
 
@@ -221,7 +225,9 @@ impl Http1Connection {
             match self.poll_write(context) {
                 Poll::Ready(Ok(())) if self.upload.is_some() && !is_waiting => {}
                 Poll::Ready(Err(_)) => {
-                    (self.upload, self.needs_flush, self.is_reusable) = (None, false, false);
+                    self.upload = None;
+                    self.needs_flush = false;
+                    self.is_reusable = false;
                     return Ok(());
                 }
                 _ => return Ok(()),
@@ -271,7 +277,8 @@ impl Http1Connection {
         }
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         self.output.clear();
-        (self.written, self.needs_flush) = (0, false);
+        self.written = 0;
+        self.needs_flush = false;
         Poll::Ready(Ok(()))
     }
 

@@ -52,8 +52,10 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks 
 
 impl Http2Connection {
     pub async fn new(stream: impl ByteStream, scheme: &'static str, hold: &CapacityHold) -> io::Result<Self> {
-        let (meter, tasks) = (BufferMeter::default(), Tasks(CancellationToken::new()));
-        let (_tasks, mut builder) = (tasks.0.clone().drop_guard(), http2::Builder::new(tasks.clone()));
+        let meter = BufferMeter::default();
+        let tasks = Tasks(CancellationToken::new());
+        let _tasks = tasks.0.clone().drop_guard();
+        let mut builder = http2::Builder::new(tasks.clone());
         meter.attach(Some(hold));
         // The codec, and the state of the streams and of TLS.
         (0..2).for_each(|_| meter.add_layer(HEAD_BYTES_MAX, 0));
@@ -94,13 +96,15 @@ impl Http2Connection {
             .scheme(self.scheme)
             .authority(host.as_bytes())
             .path_and_query(head.uri.to_string());
-        (head.uri, head.version) = (uri.build().map_err(io::Error::other)?, Version::HTTP_2);
+        head.uri = uri.build().map_err(io::Error::other)?;
+        head.version = Version::HTTP_2;
         let body = unsent.take().unwrap_or_default();
         let buffer = hold.charge(if body.is_end_stream() { 0 } else { SENDING_BYTES });
         let request = Request::from_parts(head, body.holding((self.upload.clone(), buffer)));
         match self.sender.try_send_request(request).await {
             Ok(response) => Ok(response.map(|body| {
-                let (is_empty, unread) = (body.is_end_stream(), self.meter.took_head(true));
+                let is_empty = body.is_end_stream();
+                let unread = self.meter.took_head(true);
                 let download = Http2ResponseBody {
                     body: ProxyBody::Received(body),
                     unread,

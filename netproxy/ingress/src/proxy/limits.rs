@@ -35,7 +35,8 @@ impl ClientLimiter {
 
     /// Whether a request is within the rates, of which there are two at most. A refused request does not count.
     pub fn admits(&self, (policy, client): LimiterKey, rates: &[RateLimit], now: Instant) -> bool {
-        let (client, mut clients) = ((policy, network(client)), self.clients());
+        let client = (policy, network(client));
+        let mut clients = self.clients();
         let [recent, earlier] = &mut clients.due;
         if recent.len() >= CLIENTS_MAX {
             *earlier = std::mem::take(recent);
@@ -55,7 +56,8 @@ impl ClientLimiter {
     }
 
     pub fn begin(&self, (policy, client): LimiterKey, requests_max: u32) -> Option<RequestPermit> {
-        let (client, mut clients) = ((policy, network(client)), self.clients());
+        let client = (policy, network(client));
+        let mut clients = self.clients();
         *Some(clients.running.entry(client).or_default()).filter(|count| **count < requests_max)? += 1;
         Some(RequestPermit(Self(self.0.clone()), client))
     }
@@ -75,14 +77,12 @@ mod tests {
 
     #[test]
     fn a_client_gets_its_burst_and_then_its_rate_among_many_others() {
-        let (limiter, rates, start) = (
-            ClientLimiter::default(),
-            [RateLimit {
-                interval_ns: 500_000_000,
-                burst: 10,
-            }],
-            Instant::now(),
-        );
+        let limiter = ClientLimiter::default();
+        let rates = [RateLimit {
+            interval_ns: 500_000_000,
+            burst: 10,
+        }];
+        let start = Instant::now();
         let admitted = |seconds| {
             let hosts = (0..50).map(|host| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, host]));
             hosts

@@ -30,7 +30,8 @@ type SecretVersions = [Option<Arc<UntypedObject>>; 2];
 
 impl ConfigLoader {
     pub fn on_change(&self, change: &CacheChange<'_, UntypedObject>) {
-        let (metadata, backlog) = (&change.latest().metadata, &mut *self.backlog());
+        let metadata = &change.latest().metadata;
+        let backlog = &mut *self.backlog();
         if let Some([_, latest]) = backlog.versions.get_mut(&metadata.name) {
             *latest = change.new.cloned();
             return;
@@ -101,7 +102,8 @@ mod tests {
         let loader = ConfigLoader::default();
         for (version, name) in ["a2", "a1", "a2", "a3", "b1"].into_iter().enumerate() {
             let mut secret = UntypedObject::default();
-            (secret.metadata.name, secret.metadata.resource_version) = (name.to_owned(), version.to_string());
+            secret.metadata.name = name.to_owned();
+            secret.metadata.resource_version = version.to_string();
             secret
                 .metadata
                 .annotations

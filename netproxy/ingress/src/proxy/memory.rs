@@ -139,16 +139,15 @@ impl BufferMeter {
     fn change(&self, change: impl FnOnce(&mut Buffers)) {
         let buffers = &mut *self.buffers();
         change(buffers);
-        let ([head, window], [read, sent]) = (buffers.unread_max, &mut buffers.peaks);
+        let [head, window] = buffers.unread_max;
+        let [read, sent] = &mut buffers.peaks;
         buffers.unread = buffers.unread.min(if buffers.unread_bodies > 0 {
             head + window
         } else {
             head
         });
-        (*read, *sent) = (
-            buffers.unread.min(HEAD_BYTES_MAX).max(*read),
-            buffers.unsent.max(*sent),
-        );
+        *read = buffers.unread.min(HEAD_BYTES_MAX).max(*read);
+        *sent = buffers.unsent.max(*sent);
         // A buffer that grows doubles.
         let grown = buffers.unread.max(2 * *read) + *sent + usize::from(buffers.is_blocked) * BLOCKED_BYTES;
         if let Some(charge) = &mut buffers.charge {

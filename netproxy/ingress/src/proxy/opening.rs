@@ -22,7 +22,9 @@ pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) ->
     if ahead.starts_with(SIGNATURE) {
         fill(stream, ahead, 16).await?;
         ahead.advance(SIGNATURE.len());
-        let (command, family, length) = (ahead.get_u8(), ahead.get_u8(), ahead.get_u16().into());
+        let command = ahead.get_u8();
+        let family = ahead.get_u8();
+        let length = ahead.get_u16().into();
         fill(stream, ahead, length).await?;
         let mut rest = ahead.split_to(length);
         return match (command, family, length) {
@@ -57,7 +59,8 @@ pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) ->
 /// Returns the name that the client asks for, and leaves the message in `ahead`. The name is empty if there is none, and if the
 /// message is invalid, which the handshake then reports to the client.
 pub async fn server_name(stream: &mut impl ByteStream, ahead: &mut BytesMut) -> io::Result<String> {
-    let (mut acceptor, mut used) = (rustls::server::Acceptor::default(), 0);
+    let mut acceptor = rustls::server::Acceptor::default();
+    let mut used = 0;
     loop {
         fill(stream, ahead, used + 1).await?;
         used += acceptor.read_tls(&mut &ahead[used..])?;

@@ -84,10 +84,8 @@ impl BackendConnection {
             let stream = connect(address).await?;
             let stream: Box<dyn BackendStream> = match transport.tls {
                 Some(tls) if tls.is_costly => {
-                    let (effort, connecting) = (
-                        WorkBudget::new(transport.turns, transport.hold),
-                        tls.connect(stream, transport.is_http2)?,
-                    );
+                    let effort = WorkBudget::new(transport.turns, transport.hold);
+                    let connecting = tls.connect(stream, transport.is_http2)?;
                     Box::new(effort.handshake(transport.namespace, connecting).await?)
                 }
                 Some(tls) => Box::new(tls.connect(stream, transport.is_http2)?.await?),
@@ -167,7 +165,8 @@ impl BackendConnectionPool {
         let senders = idle.senders.entry(key).or_default();
         if senders.len() < KEPT_MAX {
             senders.push((sender, 0));
-            (idle.count, kept.free) = (idle.count + 1, kept.free - 1);
+            idle.count = idle.count + 1;
+            kept.free = kept.free - 1;
         }
     }
 
@@ -196,7 +195,8 @@ impl BackendConnectionPool {
         body: ProxyBody,
     ) -> io::Result<BackendResponse> {
         let is_repeatable = head.method.is_safe() && body.is_end_stream();
-        let (mut failure, mut unsent) = (None, Some(body));
+        let mut failure = None;
+        let mut unsent = Some(body);
         let tls = transport.tls.map(|_| transport.hold.charge(LAYER_BYTES));
         for address in addresses.in_turn().take(ATTEMPTS_MAX) {
             let key = (address, transport.is_http2, transport.tls.map(|tls| tls.number));
@@ -209,7 +209,8 @@ impl BackendConnectionPool {
                 Some(sender) => Ok(sender),
                 None => Box::pin(BackendConnection::connect(address, transport)).await,
             };
-            let (pool, namespace) = (self.clone(), transport.namespace.clone());
+            let pool = self.clone();
+            let namespace = transport.namespace.clone();
             let keep = move |sender| pool.keep(namespace, key, sender);
             let sent = match sender {
                 Ok(BackendConnection::Http1(mut connection)) => {
@@ -264,10 +265,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_namespace_with_the_most_unused_connections_makes_room() {
-        let (listener, pool) = (
-            tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
-            BackendConnectionPool::new(4),
-        );
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let pool = BackendConnectionPool::new(4);
         let key = (listener.local_addr().unwrap(), false, None);
         for namespace in ["a", "a", "a", "a", "a", "b", "b", "b"] {
             let connection = http1::Http1Connection::new(Box::new(connect(key.0).await.unwrap()));

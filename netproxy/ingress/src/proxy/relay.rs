@@ -149,10 +149,8 @@ impl ClientSession {
         if hold.eviction().is_cancelled() {
             let kind = head.headers.remove(CONTENT_TYPE).filter(|kind| kind.len() < 64);
             let kind = kind.and_then(|kind| HeaderValue::from_bytes(kind.as_bytes()).ok());
-            (head.uri, head.headers) = (
-                Default::default(),
-                kind.map(|kind| (CONTENT_TYPE, kind)).into_iter().collect(),
-            );
+            head.uri = Default::default();
+            head.headers = kind.map(|kind| (CONTENT_TYPE, kind)).into_iter().collect();
         }
         Box::pin(self.clone().respond(
             head,
@@ -172,16 +170,15 @@ impl ClientSession {
         body: ProxyBody,
         arrival: RequestResources,
     ) -> Response<ProxyBody> {
-        let (
-            began,
-            RequestResources {
-                client,
-                hold,
-                charge,
-                answering,
-            },
-        ) = (Instant::now(), arrival);
-        let (host, mut routed) = (normalize(&mut head), None);
+        let began = Instant::now();
+        let RequestResources {
+            client,
+            hold,
+            charge,
+            answering,
+        } = arrival;
+        let host = normalize(&mut head);
+        let mut routed = None;
         let logged = self
             .proxy
             .logs_requests
@@ -193,13 +190,12 @@ impl ClientSession {
         };
         let (mut response, service) =
             answered.unwrap_or_else(|refused| (refusal::response(refused, is_grpc(&head)), ""));
-        let (status, took) = (response.status().as_u16(), began.elapsed());
+        let status = response.status().as_u16();
+        let took = began.elapsed();
         self.proxy.counts.answered(service, status, took);
         if let Some((host, uri)) = logged.as_deref() {
-            let (client, host) = (
-                client.address.to_string(),
-                host.as_ref().and_then(|host| host.to_str().ok()),
-            );
+            let client = client.address.to_string();
+            let host = host.as_ref().and_then(|host| host.to_str().ok());
             tracing::info!(client, method = %head.method, host, path = uri.path(), status, service, ?took, "ingress request");
         }
         response
@@ -237,7 +233,8 @@ impl ClientSession {
         (host, head, body): (Result<String, ProxyRefusal>, &mut Parts, ProxyBody),
         routed: &'a mut Option<SelectedRule>,
     ) -> Result<(Response<ProxyBody>, &'a str), ProxyRefusal> {
-        let (host, effort) = (&host?, &WorkBudget::new(&self.proxy.turns, hold));
+        let host = &host?;
+        let effort = &WorkBudget::new(&self.proxy.turns, hold);
         if let Some(text) = self
             .proxy
             .challenges
@@ -254,7 +251,8 @@ impl ClientSession {
         )
         .await?;
         let routed = &*routed.insert(found);
-        let (rule, added) = (&*routed.rule, HeaderMap::new());
+        let rule = &*routed.rule;
+        let added = HeaderMap::new();
         [hold, &self.hold]
             .into_iter()
             .for_each(|hold| hold.assign(&rule.policy.tenant.name));
@@ -305,7 +303,8 @@ impl RoutedRequest<'_, '_> {
 
     /// The steps have the order of nginx.
     async fn apply(&mut self, body: ProxyBody, has_cors: bool) -> Result<Response<ProxyBody>, ProxyRefusal> {
-        let (rule, policy) = (&self.rule.config, &self.rule.policy.config);
+        let rule = &self.rule.config;
+        let policy = &self.rule.policy.config;
         if rule.is_closed {
             return Err(CLOSED);
         }

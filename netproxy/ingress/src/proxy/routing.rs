@@ -46,7 +46,10 @@ impl SelectedRule {
             Ok(routed) => return routed,
             Err(SearchExhausted(namespace)) => namespace,
         };
-        let (table, address, host, head) = (table.clone(), address.clone(), host.to_owned(), head.clone());
+        let table = table.clone();
+        let address = address.clone();
+        let host = host.to_owned();
+        let head = head.clone();
         let searching = effort.pooled(&namespace, move |budget| {
             // The table stays unlocked meanwhile: a waiting change would make all requests wait.
             let kept: Vec<_> =

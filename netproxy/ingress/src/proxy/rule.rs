@@ -208,10 +208,8 @@ impl ActiveRule {
             (None, ..) => None,
             (Some(value), Some(wanted), _) => (value == wanted).then_some(true),
             (Some(value), None, Some(source)) => {
-                let (pattern, text) = (
-                    self.patterns.get(source),
-                    String::from_utf8_lossy(value.as_bytes()),
-                );
+                let pattern = self.patterns.get(source);
+                let text = String::from_utf8_lossy(value.as_bytes());
                 let matching = effort.matches(&self.policy.tenant.name, pattern.ok_or(CLOSED)?, &text);
                 matching.await?.then_some(true)
             }
@@ -230,7 +228,8 @@ pub fn spend(budget: &mut MatchBudget<'_>, bytes: usize) -> Result<(), SearchSto
 impl RuleBuilder {
     pub fn new(config: IngressPolicy, tenant: Arc<Tenant>) -> Self {
         static COUNT: AtomicU64 = AtomicU64::new(0);
-        let (number, namespace) = (COUNT.fetch_add(1, Relaxed), tenant.name.to_string());
+        let number = COUNT.fetch_add(1, Relaxed);
+        let namespace = tenant.name.to_string();
         let mut connectors = Connectors::default();
         let service = config
             .access
@@ -292,13 +291,11 @@ impl RuleBuilder {
             ..ActivePolicy::default()
         };
         config.is_closed |= patterns.is_none();
-        let (backends, connectors) = (
-            config
-                .withheld
-                .take()
-                .unwrap_or(std::mem::take(&mut config.backends)),
-            &mut self.connectors,
-        );
+        let backends = config
+            .withheld
+            .take()
+            .unwrap_or(std::mem::take(&mut config.backends));
+        let connectors = &mut self.connectors;
         let mirror = |(backend, share)| {
             (
                 Arc::new(connectors.backend(backend)),
@@ -333,10 +330,8 @@ impl RuleBuilder {
 
 fn last_group(rule: &RouteRule, policy: &IngressPolicy, verifier: Option<&ClientVerifier>) -> Option<usize> {
     rule.matches.iter().find(|wanted| wanted.pattern.is_some())?;
-    let (auth, page) = (
-        policy.access.external.as_ref(),
-        verifier.and_then(|found| found.config.error_page.as_ref()),
-    );
+    let auth = policy.access.external.as_ref();
+    let page = verifier.and_then(|found| found.config.error_page.as_ref());
     let templates = [
         &rule.app_root,
         &policy.rewrite,

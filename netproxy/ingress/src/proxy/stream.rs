@@ -167,12 +167,10 @@ impl AsyncWrite for ClientStream {
             }
             self.check.as_mut().reset(Instant::now() + DISCARDING_MAX[0]);
         }
-        let (end, mut room) = (
-            *self
-                .discarding_until
-                .get_or_insert(Instant::now() + DISCARDING_MAX[1]),
-            [0; 16 << 10],
-        );
+        let end = *self
+            .discarding_until
+            .get_or_insert(Instant::now() + DISCARDING_MAX[1]);
+        let mut room = [0; 16 << 10];
         while self.check.as_mut().poll(context).is_pending() && Instant::now() < end {
             let mut buffer = ReadBuf::new(&mut room);
             if ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer)).is_err()

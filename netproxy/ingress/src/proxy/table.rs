@@ -85,7 +85,8 @@ impl SearchExhausted {
 
 impl ConfigOwner {
     fn of(name: &str, config: &CompiledConfig) -> Self {
-        let (age, namespace) = (config.age.clone(), config.namespace().to_owned());
+        let age = config.age.clone();
+        let namespace = config.namespace().to_owned();
         Self {
             age,
             name: name.to_owned(),
@@ -201,7 +202,8 @@ impl RoutingTable {
             new.routes.clear();
             new.streams.clear();
         }
-        let (owner, settings) = (Arc::new(ConfigOwner::of(name, &new)), Arc::new(new.settings));
+        let owner = Arc::new(ConfigOwner::of(name, &new));
+        let settings = Arc::new(new.settings);
         let mut builder = RuleBuilder::new(new.policy, self.tenant(&owner.namespace));
         let layers = [&mut new.routes, &mut new.streams].map(|routes| matches_by_place(routes, &mut builder));
         let certified: Vec<_> = new
@@ -253,7 +255,8 @@ impl RoutingTable {
         layers: [BTreeMap<RouteKey<'_>, Vec<MatchedRule>>; 2],
         contested: &BTreeSet<&str>,
     ) {
-        let (former, mut entries) = (ConfigOwner::of(&owner.name, old), 0);
+        let former = ConfigOwner::of(&owner.name, old);
+        let mut entries = 0;
         for (layer, (new, old)) in layers.into_iter().zip([&old.routes, &old.streams]).enumerate() {
             let stale: Vec<_> = places(old)
                 .into_iter()
@@ -266,7 +269,8 @@ impl RoutingTable {
                 if entries > LOCKED_ENTRIES_MAX {
                     drop(tables);
                     std::thread::sleep(UNLOCKED_FOR);
-                    (tables, entries) = (self.write(), 0);
+                    tables = self.write();
+                    entries = 0;
                 }
                 tables.entry(address.clone()).or_default();
                 change_address(&mut tables, address, |table| {
@@ -382,7 +386,8 @@ pub fn select(
     request: &Parts,
     budget: &mut MatchBudget<'_>,
 ) -> Result<Option<MatchedRule>, SearchExhausted> {
-    let (mut fallback, mut keeper) = (None, None);
+    let mut fallback = None;
+    let mut keeper = None;
     for rules in hosts {
         keeper = keeper.or(rules.keeper());
         if let Some(found) = rules.find(keeper, (path, request), budget)? {

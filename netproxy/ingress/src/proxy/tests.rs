@@ -35,14 +35,12 @@ async fn backend(mut request: Request<Incoming>) -> Result<Response<Incoming>, I
     if request.uri().path() == "/slow" {
         std::future::pending::<()>().await;
     }
-    let (upgrade, status) = (
-        hyper::upgrade::on(&mut request),
-        if request.headers().contains_key("upgrade") {
-            101
-        } else {
-            200
-        },
-    );
+    let upgrade = hyper::upgrade::on(&mut request);
+    let status = if request.headers().contains_key("upgrade") {
+        101
+    } else {
+        200
+    };
     tokio::spawn(async move {
         let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.ok()?));
         tokio::io::copy(&mut from, &mut to).await.ok()
@@ -92,10 +90,8 @@ async fn start() -> SocketAddr {
             json!({"rewrite": {"path": {"replacePrefixMatch": "/"}}, "request_headers": {"set": [{"name": "A", "value": "b"}]}}),
         ),
     ];
-    let (proxy, listener) = (
-        Arc::new(IngressProxy::new(Arc::default(), false)),
-        json!({"door": ["gateway", 80]}),
-    );
+    let proxy = Arc::new(IngressProxy::new(Arc::default(), false));
+    let listener = json!({"door": ["gateway", 80]});
     let config =
         json!({"listeners": [listener], "routes": [{"places": [[listener, "*.example"]], "rules": rules}]});
     proxy.table.replace(

@@ -27,10 +27,8 @@ pub struct ProxyWorker {
 
 impl ProxyWorkers {
     pub async fn start() -> io::Result<Self> {
-        let (ended, cores) = (
-            CancellationToken::new(),
-            std::thread::available_parallelism().map_or(1, usize::from),
-        );
+        let ended = CancellationToken::new();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mut workers = Self {
             all: Vec::new(),
             _running: ended.clone().drop_guard(),
@@ -38,10 +36,8 @@ impl ProxyWorkers {
         let threads = cores.div_ceil(2).min(THREADS_MAX);
         let kept_max = listener::share_of_files(KEPT_MAX, 8 * threads);
         for _ in 0..threads {
-            let (pool, (started, handle)) = (
-                BackendConnectionPool::new(kept_max),
-                tokio::sync::oneshot::channel(),
-            );
+            let pool = BackendConnectionPool::new(kept_max);
+            let (started, handle) = tokio::sync::oneshot::channel();
             let sweeping = ended.clone().run_until_cancelled_owned(sweep(pool.clone()));
             std::thread::Builder::new()
                 .name("ingress".to_owned())

@@ -60,7 +60,8 @@ impl ClusterNetworks {
         if !self.has_foreign_pods {
             return String::new();
         }
-        let (FamilySyntax { ip, address, .. }, range) = (syntax(self.family), &self.pods);
+        let FamilySyntax { ip, address, .. } = syntax(self.family);
+        let range = &self.pods;
         format!(
             "table {ip} {TABLE} {{\n  comment \"Kubernetes services\"\n  set {POD_SET} {{ type {address}; flags interval; elements = {{ {range} }}; }}\n}}\n"
         )
@@ -166,10 +167,8 @@ pub fn base(networks: &ClusterNetworks) -> String {
     let FamilySyntax { ip, address, .. } = syntax(networks.family);
     let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n");
     script.push_str(&networks.pod_definitions());
-    let (to, port) = (
-        format!("{ip} daddr . meta l4proto . th dport"),
-        "meta l4proto . th dport",
-    );
+    let to = format!("{ip} daddr . meta l4proto . th dport");
+    let port = "meta l4proto . th dport";
     let pods = networks.pod_match();
     let local = format!("{} {ip} daddr != @{ANNOUNCED}", networks.has_node_ports());
     let shared = address_definitions(networks)

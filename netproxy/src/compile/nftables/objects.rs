@@ -151,10 +151,8 @@ impl NftCompiler<'_> {
     }
 
     fn entries(&self, addresses: &[IpAddr], node_port: Option<u16>) -> Vec<FrontendSetKey> {
-        let (protocol, port) = (
-            NftField::Protocol(self.frontend.port.protocol),
-            NftField::Port(self.frontend.port.port),
-        );
+        let protocol = NftField::Protocol(self.frontend.port.protocol);
+        let port = NftField::Port(self.frontend.port.port);
         let addresses = addresses
             .iter()
             .map(|address| ("ips", vec![NftField::Address(*address), protocol, port]));

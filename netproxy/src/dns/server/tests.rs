@@ -205,7 +205,8 @@ async fn unreliable(ignored: usize, records: usize) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
     let address = socket.local_addr().expect("an address");
     tokio::spawn(async move {
-        let (mut packet, mut received) = (vec![0; PACKET_MAX], 0);
+        let mut packet = vec![0; PACKET_MAX];
+        let mut received = 0;
         while let Ok((length, from)) = socket.recv_from(&mut packet).await {
             let mut reply = Message::from_vec(&reply(&packet[..length], &"x".repeat(100))).expect("decodes");
             reply.answers = vec![reply.answers[0].clone(); records];
@@ -312,7 +313,8 @@ async fn a_client_that_waits_for_a_silent_resolver_leaves_room_for_the_others() 
     resolver.forwarding = CapacityPool::new(usize::MAX, 8);
     let domains = format!(r#"{{"silent.example": ["{}"]}}"#, unreliable(usize::MAX, 0).await);
     resolver.route(DnsRoutes::parse(&[("stubDomains".to_owned(), domains)].into()).expect("valid"));
-    let (silent, other) = (query("silent.example."), query("other.example."));
+    let silent = query("silent.example.");
+    let other = query("other.example.");
     let mut flood = Box::pin(futures::future::join_all(
         (0..20).map(|_| resolver.reply(&silent, CLIENT, true)),
     ));

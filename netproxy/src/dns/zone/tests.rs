@@ -183,13 +183,11 @@ fn removed_services_and_slices_have_no_names() {
 
 #[test]
 fn an_endpoint_without_ports_keeps_its_names_when_it_moves_to_another_slice() {
-    let (mut zone, id) = (
-        zone(),
-        ServiceId {
-            namespace: "ns".into(),
-            name: "db".into(),
-        },
-    );
+    let mut zone = zone();
+    let id = ServiceId {
+        namespace: "ns".into(),
+        name: "db".into(),
+    };
     let address = IpAddr::from([10, 244, 0, 5]);
     let moved = EndpointRecord {
         address,
@@ -221,13 +219,11 @@ fn endpoints_and_ports_do_not_multiply_beyond_a_reply() {
         ready: true,
         ports: ports.clone(),
     };
-    let (mut zone, id) = (
-        zone(),
-        ServiceId {
-            namespace: "wide".into(),
-            name: "db".into(),
-        },
-    );
+    let mut zone = zone();
+    let id = ServiceId {
+        namespace: "wide".into(),
+        name: "db".into(),
+    };
     zone.set_service(&id, Some(ServiceRecords::default()));
     zone.set_slice(&id, "one", (0..1000).map(endpoint).collect());
     for (prefix, question, count) in [

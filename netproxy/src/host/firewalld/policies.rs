@@ -92,7 +92,9 @@ pub(super) fn hosts(file: &str) -> BTreeSet<IpAddr> {
 
 /// Each setting in a list of zones or policies, as the name of its zone, its key and one value. Ours are left out.
 pub(super) fn settings(listed: &str) -> BTreeSet<(&str, &str, &str)> {
-    let (mut settings, mut zone, mut key) = (BTreeSet::new(), "", "");
+    let mut settings = BTreeSet::new();
+    let mut zone = "";
+    let mut key = "";
     for line in listed.lines().filter(|line| !line.trim().is_empty()) {
         if line.starts_with('\t') {
             settings.insert((zone, key, line.trim()));
@@ -109,7 +111,8 @@ pub(super) fn settings(listed: &str) -> BTreeSet<(&str, &str, &str)> {
 
 /// A setting that a reload would change. Interfaces are assigned again afterwards.
 pub(super) fn difference(running: &str, permanent: &str) -> Option<String> {
-    let (running, permanent) = (settings(running), settings(permanent));
+    let running = settings(running);
+    let permanent = settings(permanent);
     let (zone, key, value) = running
         .symmetric_difference(&permanent)
         .find(|(_, key, _)| *key != "interfaces")?;

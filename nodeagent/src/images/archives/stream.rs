@@ -16,7 +16,8 @@ const LIST_MAX: u64 = 16 << 20;
 
 /// Opens a file by the ending of its name, and returns the tar archive in it.
 pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
-    let (name, file) = (path.to_string_lossy().to_lowercase(), File::open(path)?);
+    let name = path.to_string_lossy().to_lowercase();
+    let file = File::open(path)?;
     let is = |endings: &[&str]| endings.iter().any(|ending| name.ends_with(ending));
     Ok(match () {
         () if is(&[".tar"]) => Box::new(file),
@@ -35,7 +36,8 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
 
 /// Copies a tar archive, and returns the names that containerd gives to its images.
 pub fn copy(archive: impl Read, to: &mut impl Write) -> io::Result<BTreeSet<String>> {
-    let (mut index, mut manifest) = (Value::Null, Value::Null);
+    let mut index = Value::Null;
+    let mut manifest = Value::Null;
     // The library would read extended headers of any size into memory, and the names of the lists need none.
     for entry in tar::Archive::new(TeeReader {
         from: archive,

@@ -171,10 +171,8 @@ fn wrong_configurations_are_refused() {
 
 #[test]
 fn a_pod_keeps_its_account_while_the_server_is_away() {
-    let (known, account) = (
-        ServiceAccountCache::default(),
-        json!({"metadata": {"uid": "1", "annotations": {}}}),
-    );
+    let known = ServiceAccountCache::default();
+    let account = json!({"metadata": {"uid": "1", "annotations": {}}});
     let away = |pod| or_last(&known, pod, Err("away".into())).ok();
     assert!(or_last(&known, "p", Ok(Some(account.clone()))).is_ok());
     assert_eq!((away("p"), away("other")), (Some(account), None));

@@ -47,7 +47,8 @@ impl RegistriesConfig {
                 tls,
             ))
         });
-        let (mut configs, mut with_login) = (BTreeMap::<String, RegistryConfig>::new(), Vec::new());
+        let mut configs = BTreeMap::<String, RegistryConfig>::new();
+        let mut with_login = Vec::new();
         for (name, (login, tls)) in current {
             let config = configs.entry(canonical(&name).to_owned()).or_default();
             with_login.extend(login.is_some().then_some(name));
@@ -217,8 +218,10 @@ fn endpoint(url: &str) -> Result<RegistryEndpoint, String> {
 
 fn auth(host: &str, entry: &Value) -> Result<Option<AuthConfig>, String> {
     entries(entry)?;
-    let (username, password) = (text(entry, "username")?, text(entry, "password")?);
-    let (pair, token) = (text(entry, "auth")?, text(entry, "identity_token")?);
+    let username = text(entry, "username")?;
+    let password = text(entry, "password")?;
+    let pair = text(entry, "auth")?;
+    let token = text(entry, "identity_token")?;
     let entry = json!({"username": username, "password": password, "auth": pair, "identitytoken": token});
     let auth = keyring::credentials(&entry)?;
     if auth == AuthConfig::default() {

@@ -139,13 +139,11 @@ fn the_star_applies_to_registries_without_settings() {
     let file = "mirrors: {'*': {endpoint: [m.example]}, a.example: }\n\
                 configs: {'*': {tls: {insecure_skip_verify: true}}, b.example: {auth: {identity_token: t}}}";
     let registries = parsed(file).unwrap();
-    let (hosts, insecure) = (
-        registries.hosts(),
-        RegistryTls {
-            skips_verification: true,
-            ..RegistryTls::default()
-        },
-    );
+    let hosts = registries.hosts();
+    let insecure = RegistryTls {
+        skips_verification: true,
+        ..RegistryTls::default()
+    };
     assert_eq!(
         hosts[ANY].mirrors,
         [("https://m.example/v2".to_owned(), insecure.clone())]

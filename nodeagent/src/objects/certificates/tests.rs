@@ -50,10 +50,8 @@ async fn get(
         json!({ "metadata": { "name": "p", "namespace": "n", "uid": "pod" }, "spec": { "containers": [] } });
     let projection =
         json!({ "signerName": "example.com/a", "keyType": key_type, "maxExpirationSeconds": 7200 });
-    let (pod, projection) = (
-        json_tree::from_value(pod).unwrap(),
-        json_tree::from_value(projection).unwrap(),
-    );
+    let pod = json_tree::from_value(pod).unwrap();
+    let projection = json_tree::from_value(projection).unwrap();
     let source = CertificateSource {
         node: "one",
         pod: &pod,

@@ -73,7 +73,8 @@ impl Bench {
             ..Server::default()
         });
         let requests = Arc::<Mutex<Vec<String>>>::default();
-        let (states, log) = (server.subscribe(), Arc::clone(&requests));
+        let states = server.subscribe();
+        let log = Arc::clone(&requests);
         let service = tower::service_fn(move |request: Request<Body>| {
             log.lock().expect("lock").push(request.uri().to_string());
             answer(states.clone(), request.uri().clone()).map(|(code, tree)| {

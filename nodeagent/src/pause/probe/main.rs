@@ -91,7 +91,8 @@ fn connect(address: &str, word: &str) -> Result<(), String> {
         return Ok(());
     }
     stream.set_read_timeout(Some(ATTEMPT_MAX)).map_err(kind)?;
-    let (mut answer, size) = (Vec::new(), word.len() + PADDING);
+    let mut answer = Vec::new();
+    let size = word.len() + PADDING;
     stream.take(size as u64).read_to_end(&mut answer).map_err(kind)?;
     let is_right = answer.len() == size && answer.trim_ascii_end() == word.as_bytes();
     if is_right {

@@ -42,7 +42,9 @@ pub type RuntimeStates<'a> = BTreeSet<(&'a str, RuntimeContainerState)>;
 pub fn follow(shared: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::Receiver<RuntimeChange> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(panics::retrying("runtime-list", move || {
-        let (shared, sender, shutdown) = (Arc::clone(&shared), sender.clone(), shutdown.clone());
+        let shared = Arc::clone(&shared);
+        let sender = sender.clone();
+        let shutdown = shutdown.clone();
         async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
@@ -56,7 +58,8 @@ pub fn follow(shared: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::R
 
 async fn report_ends(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange>) {
     loop {
-        let (id, sender) = (shared.runtime.ended().await, sender.clone());
+        let id = shared.runtime.ended().await;
+        let sender = sender.clone();
         tokio::spawn(async move {
             for pause in PAUSES {
                 tokio::time::sleep(pause).await;

@@ -25,14 +25,12 @@ impl Supervisor {
             return Err(refusal);
         }
         // No pod ends for one that is also refused for another reason than room.
-        let (others, endless) = (
-            self.others(pod),
-            NodeCapacity {
-                cpu: i128::MAX,
-                memory: i128::MAX,
-                pods: usize::MAX,
-            },
-        );
+        let others = self.others(pod);
+        let endless = NodeCapacity {
+            cpu: i128::MAX,
+            memory: i128::MAX,
+            pods: usize::MAX,
+        };
         admission::admit(pod, others.iter().map(Arc::as_ref), endless, &self.node_labels())?;
         preemption::victims(pod, &others, self.capacity()).ok_or(refusal)
     }

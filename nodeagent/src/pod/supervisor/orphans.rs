@@ -49,7 +49,8 @@ pub fn remembered(uid: &str, inventory: &RuntimeInventory) -> Pod {
         .filter(|container| is_its(&container.labels))
         .collect();
     own.sort_by_key(|container| container.created_at);
-    let (mut by_name, mut grace) = (BTreeMap::new(), None);
+    let mut by_name = BTreeMap::new();
+    let mut grace = None;
     for container in own {
         let Some(name) = container.labels.get(labels::CONTAINER_NAME) else {
             continue;
@@ -80,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_directory_that_remains_is_searched_for_again() {
-        let (folder, now) = (tempfile::tempdir().expect("a directory"), Instant::now());
+        let folder = tempfile::tempdir().expect("a directory");
+        let now = Instant::now();
         let mut sweep = OrphanSweep::at(now);
         assert!(sweep.take_due(now));
         sweep.after_worker(&folder.path().join("removed"), now);

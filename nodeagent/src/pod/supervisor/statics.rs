@@ -90,7 +90,8 @@ impl Supervisor {
                 handle.desired.send_modify(|desired| {
                     desired.object = object;
                     let pod = Arc::make_mut(&mut desired.pod);
-                    (pod.status, pod.metadata.resource_version) = (status, version);
+                    pod.status = status;
+                    pod.metadata.resource_version = version;
                 });
             }
             view.pods.push(StaticPod {

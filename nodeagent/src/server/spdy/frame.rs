@@ -128,7 +128,8 @@ impl SpdyFrame {
                 let Some(data) = input.get(8..8 + DATA_MAX).map(Bytes::copy_from_slice) else {
                     return Ok(None);
                 };
-                let (mut first, mut rest) = (BytesMut::new(), BytesMut::from(&input[..4]));
+                let mut first = BytesMut::new();
+                let mut rest = BytesMut::from(&input[..4]);
                 SpdyEncoder::default().encode(
                     &SpdyFrame::Data {
                         stream,
@@ -208,7 +209,8 @@ impl SpdyFrame {
 
 /// The first word, the flag FIN and the length of the payload.
 fn header(mut input: &[u8]) -> Option<(u32, bool, usize)> {
-    let (head, flags_and_length) = (input.try_get_u32().ok()?, input.try_get_u32().ok()?);
+    let head = input.try_get_u32().ok()?;
+    let flags_and_length = input.try_get_u32().ok()?;
     Some((
         head,
         flags_and_length >> 24 & u32::from(FLAG_FIN) != 0,

@@ -24,7 +24,8 @@ pub fn has_closed(stream: &TcpStream) -> bool {
 
 fn state(stream: &TcpStream) -> io::Result<u8> {
     let request = request(stream.peer_addr()?, stream.local_addr()?);
-    let (kind, flags) = (SocketType::DGRAM, SocketFlags::CLOEXEC);
+    let kind = SocketType::DGRAM;
+    let flags = SocketFlags::CLOEXEC;
     let socket = rustix::net::socket_with(AddressFamily::NETLINK, kind, flags, Some(netlink::SOCK_DIAG))?;
     // The kernel answers before this call returns.
     rustix::net::send(&socket, &request, SendFlags::empty())?;

@@ -91,7 +91,8 @@ impl SpdySession {
         }));
         let incoming = IncomingStreams::default();
         let reader = tokio::spawn({
-            let (writer, incoming) = (Arc::clone(&writer), Arc::clone(&incoming));
+            let writer = Arc::clone(&writer);
+            let incoming = Arc::clone(&incoming);
             async move {
                 if let Err(error) = read_frames(read, early, &writer, &incoming).await {
                     tracing::debug!(%error, "connection to the runtime's streaming server failed");

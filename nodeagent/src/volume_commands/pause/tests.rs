@@ -116,10 +116,8 @@ impl Rig {
 
     /// The state of the freezer, whether probes are suspended, and the commands since the last call.
     fn state(&self) -> String {
-        let (freezer, calls) = (
-            std::fs::read_to_string(&self.switch).unwrap(),
-            self.bench.runtime.take_calls(),
-        );
+        let freezer = std::fs::read_to_string(&self.switch).unwrap();
+        let calls = self.bench.runtime.take_calls();
         let commands = calls.join(",").replace("exec in a: ", "");
         format!(
             "{} {} [{commands}]",
@@ -211,7 +209,8 @@ async fn a_pod_that_does_not_stop_is_thawed_and_one_that_is_not_released_too() {
 async fn the_shell_thaws_the_pods_of_a_dead_agent_and_the_next_agent_runs_their_hooks() {
     let rig = Rig::new(false, with_hooks("before", "", "after")).await;
     let shared = &rig.bench.shared;
-    let (freezer, _guard) = (shared.cgroups.freezer("u"), shared.locks.lock("u").await);
+    let freezer = shared.cgroups.freezer("u");
+    let _guard = shared.locks.lock("u").await;
     let members = [PausedPod {
         uid: "u".into(),
         pod: None,
@@ -245,8 +244,10 @@ async fn the_shell_thaws_the_pods_of_a_dead_agent_and_the_next_agent_runs_their_
 #[tokio::test]
 async fn the_node_answers_the_worker_and_ends_the_pause_when_the_server_is_gone() {
     let rig = Rig::new(false, with_hooks("before", "", "after")).await;
-    let ((mut server, node), (mut worker, pipes)) = (tokio::io::duplex(1024), tokio::io::duplex(1024));
-    let (mut pause, (mut output, mut input)) = (rig.pause().await, tokio::io::split(pipes));
+    let (mut server, node) = tokio::io::duplex(1024);
+    let (mut worker, pipes) = tokio::io::duplex(1024);
+    let mut pause = rig.pause().await;
+    let (mut output, mut input) = tokio::io::split(pipes);
     let work = |_, mut link: stream::CommandStream| async move {
         let lost = link.lost.clone();
         lost.run_until_cancelled(relay::run(

@@ -73,11 +73,10 @@ impl CsiVolume {
     }
 
     pub(super) fn persistent(pod: &Pod, volume: &Value, options: &AgentOptions) -> CsiVolume {
-        let (spec, name) = (volume["spec"].clone(), str_at(volume, "metadata.name"));
-        let (driver, handle) = (
-            str_at(&spec, "csi.driver").to_owned(),
-            str_at(&spec, "csi.volumeHandle").to_owned(),
-        );
+        let spec = volume["spec"].clone();
+        let name = str_at(volume, "metadata.name");
+        let driver = str_at(&spec, "csi.driver").to_owned();
+        let handle = str_at(&spec, "csi.volumeHandle").to_owned();
         let shared = options.pods_dir.join("plugins/kubernetes.io/csi");
         let (target, staging) = if spec["volumeMode"] == "Block" {
             (
@@ -238,7 +237,8 @@ mod tests {
 
     fn source(mode: &str, system: &str) -> CsiVolume {
         let spec = json!({ "accessModes": [mode], "csi": { "fsType": system } });
-        let (target, staging) = (PathBuf::new(), Some(PathBuf::new()));
+        let target = PathBuf::new();
+        let staging = Some(PathBuf::new());
         CsiVolume {
             spec,
             driver: "d".into(),
@@ -259,7 +259,8 @@ mod tests {
             ("File", "ReadWriteMany", "", true),
             ("None", "ReadWriteOnce", "ext4", false),
         ] {
-            let (settings, abilities) = (json!({ "fsGroupPolicy": policy }), Abilities::default());
+            let settings = json!({ "fsGroupPolicy": policy });
+            let abilities = Abilities::default();
             assert_eq!(
                 source(mode, system).changes_group(&settings, &abilities),
                 expected,

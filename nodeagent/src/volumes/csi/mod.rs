@@ -69,7 +69,8 @@ pub(super) async fn persistent(
     claim: &Value,
     volume: &Value,
 ) -> Result<PathBuf, VolumeError> {
-    let (shared, pod) = (request.context.shared, request.pod);
+    let shared = request.context.shared;
+    let pod = request.pod;
     let mut source = CsiVolume::persistent(pod, volume, &shared.options);
     // The paths contain the name of the volume, and the node may already have the disk through another one.
     let own = format!("{}/", crate::model::spec::uid(pod));

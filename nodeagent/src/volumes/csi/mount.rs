@@ -85,10 +85,8 @@ pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume)
             usage,
             ..
         } = request.clone();
-        let (secrets, attributes) = (
-            secrets(shared, pod, source, "nodeStageSecretRef").await?,
-            texts(&source.spec, "csi.volumeAttributes"),
-        );
+        let secrets = secrets(shared, pod, source, "nodeStageSecretRef").await?;
+        let attributes = texts(&source.spec, "csi.volumeAttributes");
         let request = Stage {
             handle,
             attachment,
@@ -285,7 +283,9 @@ pub(super) async fn attachment(
     settings: &Value,
 ) -> Result<HashMap<String, String>, VolumeError> {
     report(shared).await?;
-    let (began, node, id) = (Instant::now(), &shared.options.node_name, mounted.unique_name());
+    let began = Instant::now();
+    let node = &shared.options.node_name;
+    let id = mounted.unique_name();
     let name = values::csi::attachment_name(&mounted.driver, &mounted.handle, node);
     while began.elapsed() < ATTACH_MAX {
         let object = shared

@@ -108,10 +108,8 @@ pub fn in_use(shared: &AgentContext) -> Result<Vec<String>, StateError> {
 pub async fn report(shared: &AgentContext) -> Result<(), VolumeError> {
     let _guard = shared.locks.lock("volumesInUse").await;
     let used = in_use(shared)?;
-    let (place, patch) = (
-        ("", shared.options.node_name.as_str(), "status"),
-        json!({ "status": { "volumesInUse": used } }),
-    );
+    let place = ("", shared.options.node_name.as_str(), "status");
+    let patch = json!({ "status": { "volumesInUse": used } });
     let written = within(
         LONG,
         shared

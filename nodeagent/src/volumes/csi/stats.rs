@@ -56,7 +56,8 @@ async fn ask(shared: &AgentContext, source: &CsiVolume) -> Option<FsStats> {
     if !NodeCapability::Stats.is_in(&abilities) {
         return None;
     }
-    let (handle, target) = (source.handle.clone(), source.target.display().to_string());
+    let handle = source.handle.clone();
+    let target = source.target.display().to_string();
     let request = StatsRequest {
         handle,
         target,
@@ -70,8 +71,8 @@ async fn ask(shared: &AgentContext, source: &CsiVolume) -> Option<FsStats> {
         let found = response.amounts.iter().find(|amount| amount.unit == unit)?;
         Some([found.total, found.available, found.used].map(|number| u64::try_from(number).unwrap_or(0)))
     };
-    let ([capacity, available, used], [inodes, inodes_free, _]) =
-        (amounts(BYTES)?, amounts(INODES).unwrap_or_default());
+    let [capacity, available, used] = amounts(BYTES)?;
+    let [inodes, inodes_free, _] = amounts(INODES).unwrap_or_default();
     Some(FsStats {
         capacity,
         available,

@@ -46,7 +46,8 @@ impl Driver {
             json!({ "metadata": { "name": name }, "spec": settings }),
         );
         let driver = Driver::default();
-        let (kind, versions) = (registry::STORAGE.to_owned(), vec!["1.0.0".to_owned()]);
+        let kind = registry::STORAGE.to_owned();
+        let versions = vec!["1.0.0".to_owned()];
         let identity = Identity {
             kind,
             name: name.to_owned(),
@@ -165,7 +166,9 @@ fn of_driver() -> Value {
 }
 
 fn record(driver: &str, target: &str, step: MountPhase) -> MountRecord {
-    let (driver, handle, target) = (driver.to_owned(), "h".to_owned(), target.to_owned());
+    let driver = driver.to_owned();
+    let handle = "h".to_owned();
+    let target = target.to_owned();
     MountRecord {
         driver,
         handle,
@@ -198,7 +201,8 @@ async fn skip(seconds: u64) {
 #[tokio::test]
 async fn a_driver_gets_the_group_and_its_tokens_without_an_attachment() {
     for in_secrets in [false, true] {
-        let (bench, mut objects) = (VolumeFixture::new().await, of_driver());
+        let bench = VolumeFixture::new().await;
+        let mut objects = of_driver();
         let settings = json!({ "tokenRequests": [{ "audience": "vault" }], "serviceAccountTokenInSecrets": in_secrets,
             "fsGroupPolicy": "File" });
         let driver = Driver::start(&bench, "d", &[6], settings).await;
@@ -238,7 +242,8 @@ async fn a_volume_has_its_description_beside_its_mount_until_it_is_unpublished()
 
 #[tokio::test]
 async fn a_mounted_volume_is_published_again_only_if_its_driver_requires_that() {
-    let (bench, objects) = (VolumeFixture::new().await, of_driver());
+    let bench = VolumeFixture::new().await;
+    let objects = of_driver();
     let driver = Driver::start(&bench, "d", &[1], json!({ "requiresRepublish": true })).await;
     let pod = json_tree::from_value(objects["pod"].clone()).expect("a pod");
     // The agent only looks this path up in the table of mounts.
@@ -288,7 +293,8 @@ async fn a_call_is_undone_unless_the_driver_has_refused_to_stage() {
 
 #[tokio::test]
 async fn the_end_of_a_pod_waits_for_the_answer_to_a_call_in_progress() {
-    let (bench, objects) = (VolumeFixture::new().await, of_driver());
+    let bench = VolumeFixture::new().await;
+    let objects = of_driver();
     let driver = Driver::start(&bench, "d", &[1], json!({})).await;
     for (verb, code, afterwards) in [
         ("Stage", Code::InvalidArgument, ""),
@@ -324,7 +330,8 @@ async fn the_end_of_a_pod_waits_for_the_answer_to_a_call_in_progress() {
 
 #[tokio::test]
 async fn a_pod_ends_although_its_volume_cannot_be_unstaged_yet() {
-    let (bench, mut objects) = (VolumeFixture::new().await, of_driver());
+    let bench = VolumeFixture::new().await;
+    let mut objects = of_driver();
     let driver = Driver::start(&bench, "d", &[1], json!({})).await;
     driver.ends_with("Unstage", Code::InvalidArgument);
     for uid in ["first", "second"] {
@@ -403,7 +410,8 @@ async fn a_failed_expansion_is_reported_and_keeps_only_a_new_pod_from_starting()
 
 #[tokio::test]
 async fn a_shared_volume_is_enlarged_once_after_another_node_has_reported_its_size() {
-    let (bench, mut objects) = (VolumeFixture::new().await, of_driver());
+    let bench = VolumeFixture::new().await;
+    let mut objects = of_driver();
     let driver = Driver::start(&bench, "d", &[3], json!({})).await;
     objects["claim"]["spec"]["accessModes"] = json!(["ReadWriteMany"]);
     for (size, expected) in [("1", false), ("2", true), ("2", false)] {
@@ -425,7 +433,8 @@ async fn an_update_collects_the_figures_of_the_driver() {
     ];
     driver.answer("NodeGetVolumeStats", Code::Ok, amounts.concat());
     assert_eq!(bench.update(&of_driver()).await, Ok(()));
-    let (sizes, target) = (bench.shared.options.metrics.sizes(), driver.published().target);
+    let sizes = bench.shared.options.metrics.sizes();
+    let target = driver.published().target;
     let found = sizes
         .reported(target.as_ref(), std::time::Instant::now())
         .expect("figures");

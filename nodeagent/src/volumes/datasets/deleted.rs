@@ -189,11 +189,10 @@ pub async fn copies() -> io::Result<Option<String>> {
 
 /// Changes the metadata of the Node object.
 pub async fn patch_node(shared: &AgentContext, metadata: Value) -> io::Result<()> {
-    let (place, patch) = (
-        ("", shared.options.node_name.as_str(), ""),
-        json!({ "metadata": metadata }),
-    );
-    let (client, nodes) = (shared.objects.client(), ResourceType::of::<Node>());
+    let place = ("", shared.options.node_name.as_str(), "");
+    let patch = json!({ "metadata": metadata });
+    let client = shared.objects.client();
+    let nodes = ResourceType::of::<Node>();
     match within(SHORT, client.patch(&nodes, place, PatchKind::Merge, &patch)).await {
         // The watch delivers the newer object.
         Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(()),

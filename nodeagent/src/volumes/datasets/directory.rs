@@ -248,10 +248,8 @@ impl DatasetDirectory {
     pub(super) fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
         let Some(image) = self.image()? else { return Ok(()) };
         image.mount()?;
-        let (format, length) = (
-            volume_file::format(&self.path())?,
-            self.extent().unwrap_or_default().0,
-        );
+        let format = volume_file::format(&self.path())?;
+        let length = self.extent().unwrap_or_default().0;
         if let Err(error) = image.grow_mounted(format) {
             let is_grown =
                 format == VolumeFileFormat::Ext4 && !self.is_in_use()? && image.grow_unmounted()?;

@@ -65,7 +65,8 @@ impl VolumeFileFormat {
         let length = match self {
             Self::Ext4 => {
                 // The kernel keeps 2 % for itself, and mkfs drops a last group of blocks that is smaller than its inodes.
-                let (kept, dropped) = ((bytes / 48).min(16 * MIB), (bytes / 24).clamp(MIB, 9 * MIB));
+                let kept = (bytes / 48).min(16 * MIB);
+                let dropped = (bytes / 24).clamp(MIB, 9 * MIB);
                 let blocks = bytes + journal_bytes(bytes) + kept;
                 (blocks + blocks / 14 + dropped).max(EXT4_IMAGE_MIN)
             }
@@ -151,16 +152,14 @@ mod tests {
             obstacle: None,
             has_xfs: true,
         };
-        let (no_xfs, none) = (
-            VolumeFileSupport {
-                has_xfs: false,
-                ..all
-            },
-            VolumeFileSupport {
-                obstacle: Some("no loops"),
-                ..all
-            },
-        );
+        let no_xfs = VolumeFileSupport {
+            has_xfs: false,
+            ..all
+        };
+        let none = VolumeFileSupport {
+            obstacle: Some("no loops"),
+            ..all
+        };
         for (wanted, mib, support, expected) in [
             (None, 1023, all, "ext4"),
             (None, 1024, all, "xfs"),

@@ -90,7 +90,8 @@ impl VolumeDiskSpace {
 /// Whether the volumes share their disk with the files of pods or with the default directory of the store.
 pub fn is_shared(shared: &AgentContext) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|file| file.dev());
-    let (root, pods) = (Path::new(ROOT), &shared.options.pods_dir);
+    let root = Path::new(ROOT);
+    let pods = &shared.options.pods_dir;
     device(root) == device(pods) || device(root) == root.parent().and_then(device)
 }
 

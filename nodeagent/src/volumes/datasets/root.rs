@@ -58,7 +58,8 @@ impl DeletedVolume {
 
     /// The name of its directory.
     pub fn file(&self) -> String {
-        let (name, since) = (self.place.directory(), self.since);
+        let name = self.place.directory();
+        let since = self.since;
         match &self.owner {
             Some(owner) => format!("{DELETED}{name}.{owner}.{since}"),
             None => format!("{RETIRED}{name}.{since}"),
@@ -99,7 +100,8 @@ impl VolumeRoot<'_> {
     /// The directory to mount for a volume of the type hostPath: the present one, the deleted one, or a new one if the volume
     /// never had data.
     pub(super) fn open(self, name: &str, volume: &Value) -> io::Result<PathBuf> {
-        let (_held, path) = (renaming(), self.0.join(name));
+        let _held = renaming();
+        let path = self.0.join(name);
         if !self.bring_back(name, volume)? {
             if directories::annotation(volume, USED).is_some() {
                 return Err(io::Error::other(format!(
@@ -225,10 +227,8 @@ impl VolumeRoot<'_> {
 
     /// Removes a directory in which nothing is mounted, unless it is gone or has been taken back.
     pub(super) fn remove(self, file: &str) -> io::Result<()> {
-        let (held, removed) = (
-            renaming(),
-            format!("{REMOVED}{}", jiff::Timestamp::now().as_nanosecond()),
-        );
+        let held = renaming();
+        let removed = format!("{REMOVED}{}", jiff::Timestamp::now().as_nanosecond());
         match self.rename(file, &removed) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             renamed => renamed?,
@@ -312,7 +312,8 @@ mod tests {
     #[test]
     fn deleted_data_comes_back_for_its_owner_only() {
         let folder = tempfile::tempdir().unwrap();
-        let (root, mut undeleted) = (VolumeRoot(folder.path()), volume("a"));
+        let root = VolumeRoot(folder.path());
+        let mut undeleted = volume("a");
         fill(root);
         root.set_aside("pvc-a", &volume("a"), 5).unwrap();
         assert!(!folder.path().join("pvc-a").exists());
@@ -341,7 +342,8 @@ mod tests {
     #[test]
     fn a_borrowed_copy_stays_listed_and_cannot_expire() {
         let folder = tempfile::tempdir().unwrap();
-        let (root, place) = (VolumeRoot(folder.path()), Dataset::parse("pvc-a_first").unwrap());
+        let root = VolumeRoot(folder.path());
+        let place = Dataset::parse("pvc-a_first").unwrap();
         let kept = DeletedVolume {
             since: 5,
             place: place.clone(),
@@ -389,7 +391,8 @@ mod tests {
     #[test]
     fn every_user_of_a_pod_can_write_to_a_new_directory() {
         let folder = tempfile::tempdir().unwrap();
-        let (root, path) = (VolumeRoot(folder.path()), folder.path().join("pvc-a"));
+        let root = VolumeRoot(folder.path());
+        let path = folder.path().join("pvc-a");
         let mode = |path: &Path| path.metadata().unwrap().mode() & 0o7777;
         fill(root);
         assert_eq!([mode(root.0), mode(&path)], [0o700, 0o777]);

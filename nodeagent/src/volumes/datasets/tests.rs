@@ -465,9 +465,8 @@ fn a_failed_file_system_is_mounted_anew_when_its_last_pod_has_gone() {
         let Some(one) = Fixture::new(Some(format), 200, DatasetStage::Served) else {
             continue;
         };
-        let (point, is_broken) = (one.copy.pods_dir.join("v"), || {
-            volume_file::is_broken(&one.copy.path()).unwrap()
-        });
+        let point = one.copy.pods_dir.join("v");
+        let is_broken = || volume_file::is_broken(&one.copy.path()).unwrap();
         one.write();
         File::open(one.copy.files().join("file"))
             .unwrap()
@@ -507,7 +506,8 @@ fn nothing_waits_for_an_image_that_the_hook_of_a_backup_has_frozen() {
     let Some(one) = Fixture::new(Some(VolumeFileFormat::Xfs), 200, DatasetStage::Served) else {
         return;
     };
-    let (ended, running) = (one.copy.lease(0).unwrap(), one.copy.lease(0).unwrap());
+    let ended = one.copy.lease(0).unwrap();
+    let running = one.copy.lease(0).unwrap();
     let scratch = ended.scratch.clone().unwrap();
     assert!(one.run("fsfreeze", &["-f"]));
     std::thread::scope(|scope| {

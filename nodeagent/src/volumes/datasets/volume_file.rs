@@ -124,7 +124,8 @@ pub(super) fn thaw(directory: &Path) {
 
 /// The file system of the volume file in a directory.
 pub(super) fn format(directory: &Path) -> Result<VolumeFileFormat, VolumeError> {
-    let (path, mut magic) = (directory.join(IMAGE), [0; 4]);
+    let path = directory.join(IMAGE);
+    let mut magic = [0; 4];
     File::open(&path)
         .and_then(|mut file| file.read_exact(&mut magic))
         .map_err(VolumeError::io("read", &path))?;
@@ -158,7 +159,8 @@ impl DatasetVolumeFile {
 
     /// Creates, formats and mounts a volume file for files of `bytes`.
     pub(super) fn create(directory: &Path, format: VolumeFileFormat, bytes: u64) -> Result<(), VolumeError> {
-        let (image, length) = (Self::locked(directory)?, format.image_bytes(bytes));
+        let image = Self::locked(directory)?;
+        let length = format.image_bytes(bytes);
         let file = File::options()
             .write(true)
             .create_new(true)
@@ -424,7 +426,8 @@ impl DatasetVolumeFile {
 
 /// xfs wants free space for the whole range of a call, also where the file already has its blocks.
 fn allocate_in_steps(file: &File, length: u64) -> Result<(), Errno> {
-    let (mut start, mut step) = (0, length);
+    let mut start = 0;
+    let mut step = length;
     while start < length {
         step = step.min(length - start);
         match rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), start, step))

@@ -128,11 +128,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_device_that_cannot_be_read_or_probed_is_not_blank() {
-        let (folder, empty, whole) = (
-            tempfile::tempdir().expect("a directory"),
-            device(0),
-            device(SIZE_MIN),
-        );
+        let folder = tempfile::tempdir().expect("a directory");
+        let empty = device(0);
+        let whole = device(SIZE_MIN);
         let absent = folder.path().join("absent");
         for unreadable in [&*absent, folder.path(), empty.path()] {
             let probed = probe(&["sh", "-c", "exit 2"], unreadable).await;

@@ -122,15 +122,14 @@ pub(super) async fn mount(
         is_read_only: options.contains(&"ro"),
         is_busy: is_busy(device),
     };
-    let (preparation, device) = (preparation(device, content, state)?, &*device.to_string_lossy());
+    let preparation = preparation(device, content, state)?;
+    let device = &*device.to_string_lossy();
     // A disk that is formatted in part is neither blank nor usable, so the end of the pod does not interrupt this.
     guard
         .run_to_end(prepare(preparation, device.to_owned(), system.to_owned()))
         .await?;
-    let (all, target) = (
-        [&["defaults"], &options[..]].concat().join(","),
-        &*path.to_string_lossy(),
-    );
+    let all = [&["defaults"], &options[..]].concat().join(",");
+    let target = &*path.to_string_lossy();
     let mut arguments = vec!["-t", system, "-o", &all, device, target];
     // Without this flag, mount falls back to a read-only mount if another pod has one.
     arguments.extend((state.is_busy && !state.is_read_only).then_some("-w"));
@@ -182,7 +181,8 @@ fn preparation(device: &Path, content: DeviceContent, state: DeviceUse) -> Resul
 
 /// Enlarges the file system that is mounted on `path` to the size of its device.
 pub(super) async fn grow(device: &Path, system: &str, path: &Path) -> Result<(), DiskError> {
-    let (device, path) = (&*device.to_string_lossy(), &*path.to_string_lossy());
+    let device = &*device.to_string_lossy();
+    let path = &*path.to_string_lossy();
     let command: &[&str] = match system {
         "ext3" | "ext4" => &["resize2fs", device],
         "xfs" => &["xfs_growfs", "-d", path],

@@ -79,7 +79,8 @@ impl IscsiTarget {
                 update(&interface, "iface.initiatorname", initiator).await?;
             }
         }
-        let (mut has_session, mut last_failure) = (false, None);
+        let mut has_session = false;
+        let mut last_failure = None;
         for portal in &self.portals {
             match self.log_in_at(portal, source, secret).await {
                 Ok(()) => has_session = true,

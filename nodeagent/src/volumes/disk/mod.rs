@@ -109,7 +109,8 @@ pub(super) fn links(volume: &Value) -> Vec<String> {
 
 /// Makes the disk of a volume available, and returns its device.
 pub(super) async fn connect(request: VolumeSetupRequest<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
-    let (shared, record) = (request.context.shared, DiskRecord::of(volume));
+    let shared = request.context.shared;
+    let record = DiskRecord::of(volume);
     let _guard = shared.locks.lock(record.lock_name()).await;
     shared
         .state
@@ -134,7 +135,8 @@ pub(super) async fn mount(
     volume: &Value,
     is_read_only: bool,
 ) -> Result<(), VolumeError> {
-    let (path, source) = (request.path, source(volume).unwrap_or(volume));
+    let path = request.path;
+    let source = source(volume).unwrap_or(volume);
     if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
         return Ok(());
     }
@@ -149,7 +151,8 @@ pub(super) async fn mount_device(
     (volume, source): (&Value, &Value),
     is_read_only: bool,
 ) -> Result<(), VolumeError> {
-    let (path, is_read_only) = (request.path, is_read_only || source["readOnly"] == true);
+    let path = request.path;
+    let is_read_only = is_read_only || source["readOnly"] == true;
     let mut options = strings_at(volume, "mountOptions");
     options.extend(is_read_only.then_some("ro"));
     empty_dir::directory(path)?;

@@ -92,7 +92,8 @@ impl VolumeDiskReporter {
             return Ok(());
         };
         let loose = self.deleted_bytes().await? + directories.values().map(|one| one.used.bytes).sum::<u64>();
-        let (gauge, all) = (VolumeDiskMeter::new(shared).await, datasets::list()?);
+        let gauge = VolumeDiskMeter::new(shared).await;
+        let all = datasets::list()?;
         let mut changes = BTreeMap::<&str, Value>::new();
         let reported = annotation(SPACE).and_then(VolumeSpace::parse);
         let is_advisory = self
@@ -199,10 +200,8 @@ fn differs(reported: VolumeSpace, present: VolumeSpace, of_images: u64) -> bool 
 
 /// The used part of the size of a mounted volume file, and the size.
 fn use_of_image(copy: &ListedDataset) -> Option<(&Dataset, u64, u64)> {
-    let (size, disk) = (
-        copy.image?.size,
-        file_system(&Path::new(ROOT).join(copy.place.files()))?,
-    );
+    let size = copy.image?.size;
+    let disk = file_system(&Path::new(ROOT).join(copy.place.files()))?;
     let used =
         (u128::from(size) * u128::from(disk.used)).checked_div(u128::from(disk.used + disk.available))?;
     copy.is_complete
@@ -211,10 +210,8 @@ fn use_of_image(copy: &ListedDataset) -> Option<(&Dataset, u64, u64)> {
 
 /// The item of [`FULL`] for a `Dataset`. A volume file that is not mounted stays as it was, until it is enlarged.
 fn full(reported: &str, copy: &ListedDataset) -> Option<String> {
-    let (name, size) = (
-        copy.place.volume.as_str(),
-        copy.image.filter(|_| copy.is_complete)?.size,
-    );
+    let name = copy.place.volume.as_str();
+    let size = copy.image.filter(|_| copy.is_complete)?.size;
     let before = reported
         .split(',')
         .find(|item| item.split_once('=').is_some_and(|(own, _)| own == name));
@@ -268,7 +265,8 @@ mod tests {
 
     #[test]
     fn the_report_of_a_full_volume_changes_rarely() {
-        let (place, mut reported) = (Dataset::parse("pvc-a").unwrap(), String::new());
+        let place = Dataset::parse("pvc-a").unwrap();
+        let mut reported = String::new();
         for (used, expected) in [
             (900, ""),
             (910, "pvc-a=910"),

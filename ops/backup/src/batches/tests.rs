@@ -116,18 +116,14 @@ async fn a_group_that_is_too_large_begins_with_its_owners_and_claims() {
 async fn a_refused_part_keeps_the_earlier_ones_which_the_next_plan_leaves_alone() {
     let mut objects = vec![object(NAMESPACES, "shop", None, 0)];
     objects.extend(["a", "b", "c"].map(|name| object("configmaps", name, None, 6)));
-    let (then, store) = (
-        store_with(&objects).await.view(),
-        store_with(&[object("configmaps", "c", None, 0)]).await,
-    );
-    let (states, mut written) = (
-        RestoreStates {
-            now: &View::default(),
-            then: &then,
-            open: &open,
-        },
-        WrittenKeys::new(),
-    );
+    let then = store_with(&objects).await.view();
+    let store = store_with(&[object("configmaps", "c", None, 0)]).await;
+    let states = RestoreStates {
+        now: &View::default(),
+        then: &then,
+        open: &open,
+    };
+    let mut written = WrittenKeys::new();
     assert_eq!(
         write(&store, creation(&objects), states, &mut written).await,
         Ok(false)

@@ -57,11 +57,9 @@ fn answer(mut connection: TcpStream, behaviour: Option<(&str, usize, bool)>) -> 
             .parse::<usize>()
             .ok()
     });
-    let (from, size, status) = (
-        range.unwrap_or(0),
-        CONTENT.len(),
-        if range.is_some() { 206 } else { 200 },
-    );
+    let from = range.unwrap_or(0);
+    let size = CONTENT.len();
+    let status = if range.is_some() { 206 } else { 200 };
     let head = format!(
         "HTTP/1.1 {status} OK\r\nconnection: close\r\netag: \"{tag}\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\
          content-length: {}\r\ncontent-range: bytes {from}-{}/{size}\r\n\r\n",
@@ -145,7 +143,8 @@ fn a_download_without_progress_ends() {
 
 #[test]
 fn each_part_of_an_archive_is_written_once_and_a_missing_one_is_noticed() {
-    let (store, prefix) = (Arc::new(InMemory::new()), Name::from("archive"));
+    let store = Arc::new(InMemory::new());
+    let prefix = Name::from("archive");
     let bucket: &'static Bucket = Box::leak(Box::new(Bucket::new(store.clone(), store.clone()).unwrap()));
     let mut tail = ArchiveAppender::new(bucket, prefix.clone(), 0);
     for frame in ["one", "two", "three"] {

@@ -32,7 +32,8 @@ fn revision(text: &str) -> u64 {
 
 impl Folder {
     pub(crate) fn of(lines: &[&str]) -> Self {
-        let (mut backups, mut frames) = (Vec::new(), Vec::new());
+        let mut backups = Vec::new();
+        let mut frames = Vec::new();
         for (number, line) in lines.iter().enumerate() {
             let words: Vec<&str> = line.split(' ').filter(|word| *word != "single").collect();
             let state = |word: &&str| {
@@ -163,7 +164,8 @@ fn backups_without_a_history_count_alone_and_among_others() {
 
 #[test]
 fn the_history_that_began_last_counts_even_with_lower_revisions_and_times() {
-    let (first, second) = ("a 1 10@100 90@109", "b:a=90 1 1G50@120 1G900@130");
+    let first = "a 1 10@100 90@109";
+    let second = "b:a=90 1 1G50@120 1G900@130";
     check(&[first, second], RestoreTarget::Latest, "1G900");
     check(
         &[first, second, "c:a=90:b=1G900 2 1G20@0 1G30@1"],
@@ -207,11 +209,9 @@ fn a_time_means_the_highest_revision_that_was_recorded_by_then() {
 
 #[test]
 fn a_wrong_clock_is_outvoted() {
-    let (one, two, at) = (
-        "a 1 10@0 50@19 60@21 90@50",
-        "a 2 10@0 48@18 60@22 90@50",
-        RestoreTarget::Time(time(20)),
-    );
+    let one = "a 1 10@0 50@19 60@21 90@50";
+    let two = "a 2 10@0 48@18 60@22 90@50";
+    let at = RestoreTarget::Time(time(20));
     check(&[one, two, "a 3 10@-100 50@-81 60@-79 90@-50"], at, "50");
     check(&[one, two, "a 3 10@15 20@19 30@25 90@65"], at, "50");
     // Between two servers, the earlier state lacks the change that is to be undone.
@@ -220,7 +220,8 @@ fn a_wrong_clock_is_outvoted() {
 
 #[test]
 fn damage_is_reported_if_it_may_hide_the_state() {
-    let (whole, damaged) = ("a 1 10@0 50@5", "a 2 10@0 20@2 !");
+    let whole = "a 1 10@0 50@5";
+    let damaged = "a 2 10@0 20@2 !";
     check(&[whole, damaged], RestoreTarget::Latest, "exit 10");
     check(&[whole, damaged], RestoreTarget::Revision(50), "50");
     check(&[whole, damaged], RestoreTarget::Revision(51), "exit 10");
@@ -240,10 +241,8 @@ fn damage_is_reported_if_it_may_hide_the_state() {
 #[test]
 fn a_new_history_records_the_ends_of_the_others_once() {
     let follows = |lineage: BackupLineage| lineage.follows.into_iter().collect::<Vec<_>>();
-    let (old, new) = (
-        Folder::of(&["a 1 10@0 50@5", "a 2 10@0 90@9"]),
-        member("b", GAP + 50),
-    );
+    let old = Folder::of(&["a 1 10@0 50@5", "a 2 10@0 90@9"]);
+    let new = member("b", GAP + 50);
     assert_eq!(follows(old.lineage(&new, false)), [("a-0".to_owned(), 90)]);
     let both = Folder::of(&["a 1 10@0 99@50", "b:a=90 2 1G50@20"]);
     assert_eq!(follows(both.lineage(&new, false)), [("a-0".to_owned(), 90)]);

@@ -36,7 +36,8 @@ impl ImageBackups {
             .zip(now.checked_sub(keep).ok())
             .map(|(oldest, kept)| oldest.min(kept));
         let mut sweeping = || {
-            let (needed, mut notes) = (self.needed(used, objects)?, self.notes()?);
+            let needed = self.needed(used, objects)?;
+            let mut notes = self.notes()?;
             for name in Vec::from_iter(stored.0.keys().filter(|name| !needed.contains(*name)).cloned()) {
                 let Some(since) = notes.remove(&name) else {
                     self.tree

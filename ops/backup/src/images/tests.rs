@@ -29,7 +29,8 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
     let bytes = b"secret".repeat(PART_BYTES as usize / 6 + 1);
-    let (large, empty) = (blob(&bytes), blob(b""));
+    let large = blob(&bytes);
+    let empty = blob(b"");
     assert!(save(&backups, &large, &vec![0; bytes.len()]).is_err());
     assert!(
         backups.tree.list("").unwrap().is_empty(),

@@ -86,7 +86,9 @@ impl SelectionPlan {
             .iter()
             .filter(|(name, _)| name.starts_with("held.port."))
         {
-            let (resource, name, value) = (service.key.resource.clone(), name.clone(), value.clone());
+            let resource = service.key.resource.clone();
+            let name = name.clone();
+            let value = value.clone();
             let range = Interest::Attribute {
                 resource,
                 name,

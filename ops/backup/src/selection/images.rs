@@ -62,7 +62,8 @@ impl SelectionPlan {
     ) -> Result<(), Failure> {
         let states = encoder.states;
         for (key, choice) in images {
-            let (stored, wanted) = (tree(states, states.now, key), choice.record_at(time));
+            let stored = tree(states, states.now, key);
+            let wanted = choice.record_at(time);
             let Some(record) = wanted
                 .filter(|record| stored.as_ref().and_then(PushedImageRecord::of).as_ref() != Some(record))
             else {

@@ -116,7 +116,8 @@ impl SelectionPlan {
         claim: &RestoredClaim,
         states: RestoreStates<'_>,
     ) -> Option<VolumeStates> {
-        let (key, name) = (Key::new(CLAIMS, namespace, &*claim.name), claim.volume.clone()?);
+        let key = Key::new(CLAIMS, namespace, &*claim.name);
+        let name = claim.volume.clone()?;
         let existing = tree(states, states.now, &Key::new(VOLUMES, "", name.as_str()));
         let is_bound = |volume: &&Value| {
             states
@@ -130,7 +131,8 @@ impl SelectionPlan {
             Some(lineage) => CurrentVolume::Deleted(lineage),
             None => CurrentVolume::Other,
         };
-        let (claim, then) = (claim.name.clone(), claim.then.clone());
+        let then = claim.then.clone();
+        let claim = claim.name.clone();
         let own = VolumeStates {
             claim,
             name,

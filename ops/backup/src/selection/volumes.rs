@@ -68,7 +68,8 @@ impl SelectionPlan {
                     let Some(was) = volume_of(&claim, states) else {
                         continue;
                     };
-                    let (place, before) = (Dataset::of(&was), self.warnings.len());
+                    let place = Dataset::of(&was);
+                    let before = self.warnings.len();
                     self.add_volume_of((key, &claim), &was, states, past)?;
                     untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
                     // The claim of an ephemeral volume lives no longer than its pod.
@@ -131,10 +132,8 @@ impl SelectionPlan {
         past: &dyn ServerHistory,
     ) -> Result<(), Failure> {
         let RestoreStates { now, then, .. } = states;
-        let (volume, uid) = (
-            Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])),
-            &claim["metadata"]["uid"],
-        );
+        let volume = Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"]));
+        let uid = &claim["metadata"]["uid"];
         if let Some(present) = tree(states, now, key) {
             if present["spec"]["volumeName"] != claim["spec"]["volumeName"] {
                 self.warnings.push(format!(
@@ -329,7 +328,8 @@ fn of_deleted(
         if is_deleted_with_claim(was) {
             return lost("its driver has removed it");
         }
-        let (name, revision) = (text(&was["metadata"]["name"]), states.then.revision());
+        let name = text(&was["metadata"]["name"]);
+        let revision = states.then.revision();
         let step = format!("kontiki restore {VOLUMES}/{name} --at rev:{revision}");
         return (
             None,

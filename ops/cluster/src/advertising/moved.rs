@@ -24,7 +24,8 @@ pub(super) async fn tell(client: kube::Client, from: SocketAddr, to: SocketAddr)
     if to.ip().is_loopback() {
         return;
     }
-    let (api, mut pause) = (controller_runtime::Client::new(client.clone()), PAUSE_MIN);
+    let api = controller_runtime::Client::new(client.clone());
+    let mut pause = PAUSE_MIN;
     let mut untold = loop {
         match tokio::try_join!(agents(&api), correct_cluster_info(&api, from, to)) {
             Ok((names, ())) => break names,
@@ -80,7 +81,9 @@ async fn correct_cluster_info(
     from: SocketAddr,
     to: SocketAddr,
 ) -> Result<(), kube::Error> {
-    let (resource, (namespace, name)) = (ResourceType::of::<ConfigMap>(), ("kube-public", "cluster-info"));
+    let resource = ResourceType::of::<ConfigMap>();
+    let namespace = "kube-public";
+    let name = "cluster-info";
     let info: Value = match api.get(&resource, namespace, name).await {
         Err(error) if failure::is_not_found(&error) => return Ok(()),
         found => found?,

@@ -319,7 +319,8 @@ fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, String> {
 
 /// The configuration files in a directory, in the order in which they are read.
 fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let (main, mut files) = (dir.join("config.yaml"), Vec::new());
+    let main = dir.join("config.yaml");
+    let mut files = Vec::new();
     match std::fs::read_dir(dir.join("config.d")) {
         Ok(entries) => {
             for entry in entries {

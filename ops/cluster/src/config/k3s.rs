@@ -78,7 +78,8 @@ impl K3sFlag {
 
     /// Nothing is returned for a switch that is off.
     fn of(key: &str, value: &str) -> Option<Self> {
-        let (with_value, switched_on) = (format!("{key}={value}"), format!("{key}=true"));
+        let with_value = format!("{key}={value}");
+        let switched_on = format!("{key}=true");
         let manual = |remark| K3sMapping {
             key: "",
             action: "manual",
@@ -181,7 +182,8 @@ pub(crate) fn texts(value: &Value) -> Option<Vec<String>> {
 
 impl K3sTranslation {
     fn add(&mut self, flag: &K3sFlag) {
-        let (K3sFlag { key, row, .. }, (setting, value)) = (flag, flag.setting());
+        let K3sFlag { key, row, .. } = flag;
+        let (setting, value) = flag.setting();
         let shown = &if key == "disable" {
             format!("{key} {}", flag.value)
         } else {

@@ -13,7 +13,8 @@ const FILE: &str = "api-address";
 
 /// Records the address in the directory of a server.
 pub fn note(dir: &Path, address: SocketAddr) {
-    let (path, text) = (dir.join(FILE), format!("{address}\n"));
+    let path = dir.join(FILE);
+    let text = format!("{address}\n");
     if std::fs::read_to_string(&path).ok().as_ref() != Some(&text)
         && let Err(error) = std::fs::write(&path, text)
     {

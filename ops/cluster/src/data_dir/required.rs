@@ -184,7 +184,8 @@ impl UnusableFile {
 
     /// The refusal to start. `kubeconfig` is that of the administrator.
     pub fn failure(&self, kubeconfig: &Path) -> Failure {
-        let (path, purpose) = (self.path.display(), self.needed.purpose());
+        let path = self.path.display();
+        let purpose = self.needed.purpose();
         let give_up =
             format!("if no copy exists anywhere, let the next start replace it: touch {path}.{LOST}");
         let exported = "the file of `kontiki backup export-keys` contains it too";

@@ -129,7 +129,8 @@ pub(super) async fn answer(
     let id = user.strip_prefix(USER_PREFIX).unwrap_or_default();
     let node = asked.strip_prefix("system:node:").unwrap_or_default();
     let secrets = ResourceType::of::<Secret>();
-    let (place, lease_name) = (format!("{SECRET_PREFIX}{id}"), format!("{LEASE_PREFIX}{id}"));
+    let place = format!("{SECRET_PREFIX}{id}");
+    let lease_name = format!("{LEASE_PREFIX}{id}");
     let mut secret: Value = match client.get(&secrets, NAMESPACE, &place).await {
         Ok(secret) => secret,
         Err(error) if failure::is_not_found(&error) => {

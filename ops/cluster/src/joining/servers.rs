@@ -30,8 +30,10 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
     let selector = format!("metadata.namespace={NAMESPACE},metadata.name={SERVERS}");
     let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).fields(&selector);
     let mut watch = TypedWatcher::<ConfigMap>::new(client.clone(), source);
-    let (mut membership, mut leadership) = (store.membership(), store.leadership());
-    let (mut stored, mut has_failed) = (current(watch.next().await), false);
+    let mut membership = store.membership();
+    let mut leadership = store.leadership();
+    let mut stored = current(watch.next().await);
+    let mut has_failed = false;
     loop {
         // Only the leader is sure to know every member.
         let members = store.term().map(|_| {

@@ -265,7 +265,8 @@ impl ServerKeys {
         else {
             return Ok(());
         };
-        let (keys, name) = (self.clone(), format!("server-{}", own.id));
+        let keys = self.clone();
+        let name = format!("server-{}", own.id);
         tokio::task::spawn_blocking(move || keys.adopt())
             .await
             .step("cannot store the key")??;
@@ -280,7 +281,9 @@ impl ServerKeys {
     }
 
     async fn answer(&self, request: KeyRequest, signing: &SigningRotator) -> Result<KeyReport, Failure> {
-        let (SigningRotator { api, client, .. }, mut pruned, mut rotation) = (signing, None, None);
+        let SigningRotator { api, client, .. } = signing;
+        let mut pruned = None;
+        let mut rotation = None;
         if let KeyRequest::Rotate = request {
             self.rotate(client).await?;
         }

@@ -92,10 +92,8 @@ pub(crate) async fn confirm_witness(
     serial: u64,
     peers: &KeyLineage,
 ) -> Result<(), Failure> {
-    let (record, confirmation) = (
-        RotationRecord::in_view(&store.view()),
-        ServerConfirmation::of_witness(serial, peers),
-    );
+    let record = RotationRecord::in_view(&store.view());
+    let confirmation = ServerConfirmation::of_witness(serial, peers);
     if record.is_none_or(|record| record.confirmation(witness).as_ref() == Some(&confirmation)) {
         return Ok(());
     }
@@ -134,7 +132,8 @@ impl SigningKeys {
 impl SigningRotator {
     /// Follows the ConfigMap for as long as it is polled.
     pub(super) async fn follow(&self) {
-        let (mut used, mut leadership) = (None, self.store.leadership());
+        let mut used = None;
+        let mut leadership = self.store.leadership();
         loop {
             let watcher = self
                 .store

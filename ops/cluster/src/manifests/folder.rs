@@ -82,7 +82,8 @@ impl ManifestDirectory {
     }
 
     async fn read(&self) -> Option<ManifestFiles> {
-        let (path, before) = (self.path.clone(), self.files.clone());
+        let path = self.path.clone();
+        let before = self.files.clone();
         tokio::task::spawn_blocking(move || scan(&path, &before))
             .await
             .ok()
@@ -90,7 +91,8 @@ impl ManifestDirectory {
 
     /// The objects of a file; `None` if it no longer has this checksum.
     pub(super) async fn parse(&self, file: &str, expected: &str) -> Option<Result<ParsedManifest, String>> {
-        let (path, expected) = (self.path.join(file), expected.to_owned());
+        let path = self.path.join(file);
+        let expected = expected.to_owned();
         let parse = move || {
             let bytes = read(&path).ok().filter(|bytes| checksum(bytes) == expected)?;
             let text = access::text_file::decode(&bytes).map_err(|error| error.to_string());
@@ -181,7 +183,8 @@ impl FileStamp {
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+    let file = std::fs::File::open(path)?;
+    let mut bytes = Vec::new();
     if file.metadata()?.len() > FILE_BYTES_MAX {
         return Err(io::Error::other(format!(
             "it is larger than {} MiB; split it",

@@ -48,7 +48,8 @@ impl ManifestApplier {
         id: &ObjectId,
         object: &Value,
     ) -> Result<(), String> {
-        let (present, mut object) = (self.present(resource, id).await?, object.clone());
+        let present = self.present(resource, id).await?;
+        let mut object = object.clone();
         if present.as_ref().is_some_and(ObjectMetadata::deleting) {
             return Err("it is being deleted".to_owned());
         }

@@ -245,13 +245,16 @@ impl ManifestRecord {
             self.kept.clear();
         }
         self.is_terminated = manifest.is_terminated;
-        (self.listed, self.objects, self.dropped) = (checksum.to_owned(), objects, dropped);
+        self.listed = checksum.to_owned();
+        self.objects = objects;
+        self.dropped = dropped;
         Ok(())
     }
 
     /// Notes the result of an attempt.
     pub(super) fn report(&mut self, checksum: &str, problems: Vec<String>) {
-        (self.attempted, self.problems) = (checksum.to_owned(), problems);
+        self.attempted = checksum.to_owned();
+        self.problems = problems;
         self.kept = std::mem::take(&mut self.kept)
             .into_iter()
             .take(MESSAGES_MAX)

@@ -171,7 +171,8 @@ async fn a_measurement_that_hangs_fails_and_is_not_started_twice() {
     };
     let (release, released) = std::sync::mpsc::channel::<()>();
     let hangs = move || released.recv().map_err(io::Error::other).and(of_device(1));
-    let (mut watched, long) = (WatchedDisk::default(), Duration::from_secs(600));
+    let mut watched = WatchedDisk::default();
+    let long = Duration::from_secs(600);
     assert!(watched.run(Duration::ZERO, hangs).await.is_err());
     assert!(watched.run(long, move || of_device(2)).await.is_err());
     release.send(()).expect("the thread waits");

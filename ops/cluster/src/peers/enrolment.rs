@@ -125,10 +125,8 @@ impl PeerAuthorities {
 
     /// The grant with a certificate for a public key in PEM format.
     pub(crate) fn certify(&self, witness: MemberId, public_key: &str) -> Result<WitnessGrant, PkiError> {
-        let (names, now) = (
-            [PEER_NAME, WITNESS_NAME].map(str::to_owned),
-            jiff::Timestamp::now(),
-        );
+        let names = [PEER_NAME, WITNESS_NAME].map(str::to_owned);
+        let now = jiff::Timestamp::now();
         let chain = WitnessCertificate::sign(&self.peers.signing, (witness.0, public_key), &names, now)?;
         Ok(WitnessGrant {
             chain: Some(chain),

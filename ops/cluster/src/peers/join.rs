@@ -165,10 +165,8 @@ impl JoinClient {
         let authority = issued.and_then(|issued| CertificateAuthority::from_issued(issued).ok());
         let ours = authority.is_some_and(|authority| self.client.token().is_for(&authority));
         // The token in the configuration may be from before a rotation.
-        let (token, rotated) = (
-            self.client.token(),
-            SigningLineages::read(&dir.join("pki")).ok().flatten(),
-        );
+        let token = self.client.token();
+        let rotated = SigningLineages::read(&dir.join("pki")).ok().flatten();
         let is_earlier = rotated.is_some_and(|rotated| token.is_for_any(&rotated.cluster))
             || read("join-token").is_ok_and(|own| token.is(&String::from_utf8_lossy(&own)));
         if ours || is_earlier {

@@ -91,13 +91,13 @@ impl PeerLinks {
 
     /// Measures the link to a member.
     pub async fn probe(&self, member: &MemberInfo) -> PeerLink {
-        let (deadline, mut link) = (Instant::now() + PROBING_MAX, PeerLink::default());
-        let (mut times, is_counted) = (
-            Vec::<Duration>::new(),
-            self.loss_percent(&member.address).is_some(),
-        );
+        let deadline = Instant::now() + PROBING_MAX;
+        let mut link = PeerLink::default();
+        let mut times = Vec::<Duration>::new();
+        let is_counted = self.loss_percent(&member.address).is_some();
         while times.len() < PROBES_MAX {
-            let (sent, sent_ms) = (Instant::now(), Timestamp::now().as_millisecond());
+            let sent = Instant::now();
+            let sent_ms = Timestamp::now().as_millisecond();
             let late = |_| Err(format!("no answer within {PROBING_MAX:?}"));
             let reply = match timeout_at(deadline, self.call(member, true))
                 .await

@@ -191,7 +191,8 @@ pub(super) async fn page(store: &Store, contacts: &PeerContacts) -> (u16, String
 
 /// The members of the cluster, with what they have answered.
 pub fn membership(store: &Store, asked: Vec<LastContact>) -> MemberList {
-    let (leader, own) = (store.leader(), store.own_member().map(|member| member.id));
+    let leader = store.leader();
+    let own = store.own_member().map(|member| member.id);
     let most = asked
         .iter()
         .filter_map(|(answer, _)| answer.last_index)

@@ -22,7 +22,8 @@ pub(super) async fn keep_listed(store: &Store, join: Option<&JoinClient>, dir: &
             .find(|member| member.id == own.id && member.address != own.address)
             .map(|member| member.address.clone())
     };
-    let (mut membership, mut logged) = (store.membership(), AnnounceOutcome::Listed);
+    let mut membership = store.membership();
+    let mut logged = AnnounceOutcome::Listed;
     loop {
         // The sender lives as long as `store`.
         let Ok(Some(listed)) = membership

@@ -69,7 +69,8 @@ pub(super) fn pages(
         if !is_ours {
             return None;
         }
-        let (pages, query) = (pages.clone(), parts.uri.query().unwrap_or_default().to_owned());
+        let pages = pages.clone();
+        let query = parts.uri.query().unwrap_or_default().to_owned();
         let answer = async move {
             let ((status, text), user) = match is_authorized {
                 true => (pages.content(page, &query).await, None),
@@ -175,7 +176,8 @@ impl AdminPages {
             AdminPage::Witness => (WITNESS_USER, "witness", "a peer certificate"),
             _ => (INVITED_USER, "server", "the keys of the cluster"),
         };
-        let (from, user) = (peer.map(tracing::field::display), format!("{user}{}", token.id()));
+        let from = peer.map(tracing::field::display);
+        let user = format!("{user}{}", token.id());
         let claimant = (page == AdminPage::Witness).then(|| enrolment::claimant(query));
         let answer = match self.token.redeem(token, claimant, &self.dir).await {
             Ok(InvitationUse::Counted { used, uses }) => {

@@ -101,7 +101,8 @@ fn connections(to: SocketAddr) -> io::Result<(SegmentCounts, Option<u64>)> {
         SockProtocol::NetlinkSockDiag,
     )?;
     send(kernel.as_raw_fd(), &request(to), MsgFlags::empty())?;
-    let (mut found, mut buffer) = (SegmentCounts::new(), vec![0; 32 << 10]);
+    let mut found = SegmentCounts::new();
+    let mut buffer = vec![0; 32 << 10];
     let mut times = Vec::new();
     loop {
         let length = recv(kernel.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT)?;
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn only_recent_and_repeated_losses_count() {
-        let (mut losses, began) = (PacketLoss::default(), Instant::now());
+        let mut losses = PacketLoss::default();
+        let began = Instant::now();
         // The second of the sample, the connection, its sent and lost segments, and the resulting percentage.
         for (second, cookie, sent, lost, percent) in [
             (0, 1, 500, 400, 0),

@@ -59,10 +59,8 @@ impl FeatureLevels {
                 .max()
                 .unwrap_or_default()
         };
-        let (first, second) = (
-            widest(|server| &server.id, "ID"),
-            widest(|server| &server.address, "ADDRESS"),
-        );
+        let first = widest(|server| &server.id, "ID");
+        let second = widest(|server| &server.address, "ADDRESS");
         let mut lines = vec![format!("feature level {}: {state}", self.used), String::new()];
         lines.push(format!(
             "{:<first$}   {:<second$}   SUPPORTS    NAME",

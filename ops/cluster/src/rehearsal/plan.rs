@@ -81,7 +81,9 @@ pub(super) struct CopyPlan<'a> {
 
 impl<'a> CopyPlan<'a> {
     pub(super) fn new(original: OriginalCluster<'a>, data: &'a CopyVolumeMode) -> Self {
-        let (edits, said, ports) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let edits = BTreeMap::new();
+        let said = BTreeSet::new();
+        let ports = BTreeMap::new();
         let mut plan = Self {
             original,
             data,
@@ -365,7 +367,8 @@ impl<'a> CopyPlan<'a> {
 
     fn webhooks(&mut self, key: &Key, configuration: &mut Value) -> CopyDecision {
         for webhook in list_at(configuration, "webhooks") {
-            let (name, client) = (str_at(webhook, "name"), &webhook["clientConfig"]);
+            let name = str_at(webhook, "name");
+            let client = &webhook["clientConfig"];
             if self.is_outside(client) {
                 self.effect(
                     key,

@@ -136,10 +136,8 @@ impl CopyPlan<'_> {
     /// Why the copy lacks a built-in volume.
     fn obstacle(&self, volume: &Value) -> Option<&'static str> {
         let name = str_at(volume, "metadata.name");
-        let (namespace, claim) = (
-            str_at(volume, "spec.claimRef.namespace"),
-            str_at(volume, "spec.claimRef.name"),
-        );
+        let namespace = str_at(volume, "spec.claimRef.namespace");
+        let claim = str_at(volume, "spec.claimRef.name");
         let is_its = |claim: &Value| {
             str_at(claim, "metadata.uid") == directories::claim_uid(volume)
                 && str_at(claim, "spec.volumeName") == name

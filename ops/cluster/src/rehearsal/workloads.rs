@@ -108,7 +108,8 @@ impl CopyPlan<'_> {
             return self.change(key, predicate);
         };
         if self.said.insert(format!("{} {predicate}", str_at(owner, "uid"))) {
-            let (kind, name) = (str_at(owner, "kind"), str_at(owner, "name"));
+            let kind = str_at(owner, "kind");
+            let name = str_at(owner, "name");
             self.changes.push(sentence(
                 key,
                 &format!("{predicate}; this applies to all pods of the {kind} {name}"),

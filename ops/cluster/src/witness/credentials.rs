@@ -104,7 +104,8 @@ impl WitnessCredentials {
         };
         let certificate =
             WitnessCertificate::from_pem(&read(CERTIFICATE)).ok_or_else(|| flaw(CERTIFICATE, None))?;
-        let (member, authorities) = (Some(MemberId(certificate.member())), read(AUTHORITIES));
+        let member = Some(MemberId(certificate.member()));
+        let authorities = read(AUTHORITIES);
         if !are_certificates(&authorities) {
             return Err(flaw(AUTHORITIES, member));
         }
@@ -185,7 +186,10 @@ impl WitnessCredentials {
     fn replace(&mut self, grant: &WitnessGrant) -> Result<(), Failure> {
         const WHAT: &str = "the witness refuses the new certificate";
         // Without a key, the witness has restarted since its request, and asks again.
-        let (Some(chain), Some(key)) = (&grant.chain, &self.next_key) else {
+        let Some(chain) = &grant.chain else {
+            return Ok(());
+        };
+        let Some(key) = &self.next_key else {
             return Ok(());
         };
         let text = format!("{chain}{}", key.pem());
@@ -198,7 +202,8 @@ impl WitnessCredentials {
         write_private(&self.dir.join(CERTIFICATE), &text)?;
         self.material.adopt(&self.authorities, &certificate).step(WHAT)?;
         tracing::info!(expires = %certificate.expires(), "renewed the certificate of this witness");
-        (self.certificate, self.next_key) = (certificate, None);
+        self.certificate = certificate;
+        self.next_key = None;
         Ok(())
     }
 
@@ -260,10 +265,13 @@ mod tests {
 
     #[test]
     fn a_certificate_is_renewed_before_its_end_with_a_new_key() {
-        let (dir, server, now) = (tempfile::tempdir().unwrap(), first(), Timestamp::now());
+        let dir = tempfile::tempdir().unwrap();
+        let server = first();
+        let now = Timestamp::now();
         let mut witness = enrolled(dir.path(), &server);
         let key = |witness: &WitnessCredentials| access::pki::key_id(witness.certificate.leaf());
-        let (before, day) = (key(&witness), SignedDuration::from_hours(24));
+        let before = key(&witness);
+        let day = SignedDuration::from_hours(24);
         assert!(!visit(&mut witness, &server, now + day * 274));
         assert!(visit(&mut witness, &server, now + day * 276));
         assert_ne!(key(&witness), before);
@@ -275,9 +283,12 @@ mod tests {
 
     #[test]
     fn a_rotation_goes_forward_and_to_endorsed_authorities_only() {
-        let (dir, mut server, now) = (tempfile::tempdir().unwrap(), first(), Timestamp::now());
+        let dir = tempfile::tempdir().unwrap();
+        let mut server = first();
+        let now = Timestamp::now();
         let mut witness = enrolled(dir.path(), &server);
-        let (cluster, old) = (witness.material.cluster(), server.grant());
+        let cluster = witness.material.cluster();
+        let old = server.grant();
         server
             .peers
             .introduce(PeerCertificates::successor(&server.peers, now).unwrap());

@@ -48,7 +48,8 @@ impl WitnessSupervisor {
     /// Runs until it is dropped. Without a witness, it has no timer.
     pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (mut membership, mut leadership) = (self.store.membership(), self.store.leadership());
+            let mut membership = self.store.membership();
+            let mut leadership = self.store.leadership();
             let mut logged = BTreeMap::new();
             loop {
                 let mut witnesses = membership.borrow_and_update().clone();
@@ -73,7 +74,8 @@ impl WitnessSupervisor {
         let mut failures = BTreeMap::new();
         for (witness, result) in witnesses.iter().zip(results) {
             let Err(failure) = result else { continue };
-            let (address, failure) = (&witness.address, failure.summary());
+            let address = &witness.address;
+            let failure = failure.summary();
             if logged.get(&witness.id) != Some(&failure) {
                 tracing::warn!(%address, failure, "cannot check the certificate of a witness, retrying");
             }
@@ -144,7 +146,8 @@ impl WitnessSupervisor {
             return Ok(());
         }
         let patch = json!({"data": {id: json!({"host": name}).to_string()}});
-        let (maps, place) = (ResourceType::of::<ConfigMap>(), ("kube-system", SERVERS, ""));
+        let maps = ResourceType::of::<ConfigMap>();
+        let place = ("kube-system", SERVERS, "");
         let patched = self.client.patch(&maps, place, PatchKind::Merge, &patch).await;
         patched.map(drop).step("cannot publish the name of the witness")
     }

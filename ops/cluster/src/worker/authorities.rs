@@ -77,7 +77,10 @@ impl TrustedAuthorities {
                 WatcherEvent::Deleted(_) => continue,
             };
             let data = data.unwrap_or_default();
-            let (Some(offered), Some(links)) = (data.get(joining::AUTHORITY), data.get(LINKS)) else {
+            let Some(offered) = data.get(joining::AUTHORITY) else {
+                continue;
+            };
+            let Some(links) = data.get(LINKS) else {
                 continue;
             };
             if *offered == self.pem() {
@@ -102,7 +105,8 @@ impl TrustedAuthorities {
 
     /// While two authorities are trusted, keeps the name of the one that has signed both certificates in the Node object.
     pub(super) async fn report(&self, client: kube::Client, dir: &Path, node: &str) {
-        let (client, mut bundle) = (Client::new(client), self.bundle.subscribe());
+        let client = Client::new(client);
+        let mut bundle = self.bundle.subscribe();
         loop {
             let pem = bundle.borrow_and_update().clone();
             let roots = certificates(&pem);

@@ -114,10 +114,8 @@ impl JoinTarget {
         dir: &Path,
         name: &str,
     ) -> Result<(), Failure> {
-        let (key, deadline) = (
-            host_key::load_or_create(dir)?,
-            tokio::time::Instant::now() + READY_MAX,
-        );
+        let key = host_key::load_or_create(dir)?;
+        let deadline = tokio::time::Instant::now() + READY_MAX;
         loop {
             match NodeCertificate::request_for(api, dir, (NodeCertificateKind::Client, &key), (name, &[]))
                 .await

@@ -84,7 +84,8 @@ impl NodeTunnel {
         if self.mode == TunnelMode::Never {
             return self.set_needed(false);
         }
-        let (mut pause, mut was_refused) = (PAUSE_MIN, false);
+        let mut pause = PAUSE_MIN;
+        let mut was_refused = false;
         loop {
             match self.ask(servers).await {
                 Ok(TunnelResponse::Opened(tunnel)) => {
@@ -116,7 +117,8 @@ impl NodeTunnel {
 
     async fn ask(&self, servers: &ServerPool) -> Result<TunnelResponse, BoxError> {
         let stream = servers.connect().await?;
-        let (source, left) = (stream.source()?, servers.steady());
+        let source = stream.source()?;
+        let left = servers.steady();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection.with_upgrades());
         let mut request = Request::post(PATH)

@@ -154,7 +154,8 @@ impl ReceiverEndpoint {
         message: Option<&EncodedNotification>,
         endpoint: Option<SocketAddr>,
     ) -> Result<(), DeliveryError> {
-        let (mut url, mut builder) = (self.url.clone(), self.builder(message.is_some())?);
+        let mut url = self.url.clone();
+        let mut builder = self.builder(message.is_some())?;
         if let Some(endpoint) = endpoint {
             builder = builder.resolve(self.host(), endpoint).no_proxy();
             url.set_port(Some(endpoint.port()))
@@ -248,7 +249,8 @@ impl ReceiverEndpoint {
 
 /// The endpoints that the cluster IP leads to: the ready ones, or else those that still serve while they terminate.
 fn serving(slices: &[Value], port_name: &str) -> Vec<SocketAddr> {
-    let (mut ready, mut draining) = (Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut draining = Vec::new();
     for slice in slices {
         let port = items(&slice["ports"])
             .iter()

@@ -109,7 +109,8 @@ fn alerts(cluster: &str, message: &Notification, now: Timestamp) -> Value {
             labels["subject"] = json!(id.subject);
         }
         // The clock of the server that has found it may have been ahead.
-        let (start, mut annotations) = (now.min(*since), json!({"summary": what, "description": fix}));
+        let start = now.min(*since);
+        let mut annotations = json!({"summary": what, "description": fix});
         if let Some(cause) = cause {
             annotations["cause"] = json!(format!("{} {}", cause.name, cause.subject));
         }
@@ -308,10 +309,8 @@ mod tests {
 
     #[test]
     fn a_finding_that_gets_worse_is_not_called_resolved() {
-        let (new, resolved) = (
-            vec![alert("A", "critical", "full")],
-            vec![alert("A", "warning", "low")],
-        );
+        let new = vec![alert("A", "critical", "full")];
+        let resolved = vec![alert("A", "warning", "low")];
         let message = Notification {
             new,
             resolved,

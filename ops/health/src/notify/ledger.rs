@@ -83,17 +83,16 @@ impl DeliveryLog {
     pub(super) async fn select(&mut self, receiver: String) -> bool {
         let is_other = self.receiver != receiver;
         if is_other {
-            (self.receiver, self.unsaved) = (receiver, BTreeMap::new());
+            self.receiver = receiver;
+            self.unsaved = BTreeMap::new();
             self.keep().await;
         }
         is_other
     }
 
     async fn keep(&self) {
-        let (file, text) = (
-            self.file.clone(),
-            json!([self.receiver, Vec::from_iter(&self.unsaved)]).to_string(),
-        );
+        let file = self.file.clone();
+        let text = json!([self.receiver, Vec::from_iter(&self.unsaved)]).to_string();
         let writing = tokio::task::spawn_blocking(move || {
             let mut file = std::fs::File::options()
                 .write(true)

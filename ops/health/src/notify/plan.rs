@@ -193,7 +193,8 @@ impl AlertTracker {
     /// Applies the limits. Alerts that the receiver knows keep their places.
     fn limited(&self, sent: &Alerts, found: Vec<Alert>) -> Alerts {
         let group = |id: &AlertId| (id.name.clone(), namespace(&id.subject).map(str::to_owned));
-        let (mut of_group, mut of_name) = (BTreeMap::<_, usize>::new(), BTreeMap::<String, usize>::new());
+        let mut of_group = BTreeMap::<_, usize>::new();
+        let mut of_name = BTreeMap::<String, usize>::new();
         for id in sent
             .keys()
             .chain(self.due.keys())
@@ -202,15 +203,15 @@ impl AlertTracker {
             *of_group.entry(group(id)).or_default() += 1;
             *of_name.entry(id.name.clone()).or_default() += 1;
         }
-        let (mut alerts, mut others) = (Alerts::new(), BTreeMap::<AlertId, Vec<Alert>>::new());
+        let mut alerts = Alerts::new();
+        let mut others = BTreeMap::<AlertId, Vec<Alert>>::new();
         for (position, alert) in found.into_iter().enumerate() {
             let alert = Alert { position, ..alert };
-            let (id, namespace) = (&alert.id, namespace(&alert.id.subject));
+            let id = &alert.id;
+            let namespace = namespace(&alert.id.subject);
             let is_known = sent.contains_key(id) || self.due.contains_key(id);
-            let (in_group, in_all) = (
-                of_group.entry(group(id)).or_default(),
-                of_name.entry(id.name.clone()).or_default(),
-            );
+            let in_group = of_group.entry(group(id)).or_default();
+            let in_all = of_name.entry(id.name.clone()).or_default();
             let has_room = *in_group
                 < if namespace.is_some() {
                     OF_NAMESPACE_MAX
@@ -218,10 +219,8 @@ impl AlertTracker {
                     OF_CLUSTER_MAX
                 };
             if is_known || (has_room && *in_all < OF_NAME_MAX && has_budget(&self.spent, &id.subject)) {
-                (*in_group, *in_all) = (
-                    *in_group + usize::from(!is_known),
-                    *in_all + usize::from(!is_known),
-                );
+                *in_group = *in_group + usize::from(!is_known);
+                *in_all = *in_all + usize::from(!is_known);
                 alerts.entry(id.clone()).or_insert(alert);
                 continue;
             }
@@ -278,7 +277,8 @@ mod tests {
     /// Each round has the subjects that are found, `?` if they cannot be checked, `!` if the receiver is down, and `^` if another
     /// server takes over. Returns what the receiver gets in each round.
     fn play(rounds: &[&str]) -> Vec<String> {
-        let (mut tracker, mut sent) = (AlertTracker::default(), Alerts::new());
+        let mut tracker = AlertTracker::default();
+        let mut sent = Alerts::new();
         let step = |(number, round): (u32, &&str)| {
             if round.contains('^') {
                 tracker = AlertTracker::default();

@@ -68,11 +68,10 @@ impl BackupLister {
     /// The present schedule and its progress, with a list that is at most `max_age` old if a new one takes at most
     /// `wait_max`. It blocks for that time.
     pub(super) fn read(&self, max_age: Duration, wait_max: Duration) -> BackupListing {
-        let (asked, step) = (Instant::now(), self.backups.last_step());
-        let (name, mut state) = (
-            step.backup.as_ref().map(|backup| backup.name.clone()),
-            self.lock(),
-        );
+        let asked = Instant::now();
+        let step = self.backups.last_step();
+        let name = step.backup.as_ref().map(|backup| backup.name.clone());
+        let mut state = self.lock();
         let is_fresh = |state: &BackupListerState| {
             state.last.as_ref().is_some_and(|(report, began, continued)| {
                 let max_age = if report.directory.as_deref().is_some_and(is_url) {
@@ -110,7 +109,8 @@ impl BackupLister {
         if let Some(BackupSchedule { directory, .. }) = &report.schedule
             && report.directory.as_ref() != Some(directory)
         {
-            let (schedule, directory) = (report.schedule.clone(), Some(directory.clone()));
+            let schedule = report.schedule.clone();
+            let directory = Some(directory.clone());
             // A list that has ended in a panic has no directory.
             let unlisted = report.unlisted.filter(|_| report.directory.is_none());
             report = BackupReport {
@@ -124,12 +124,15 @@ impl BackupLister {
         report
             .lost
             .take_if(|lost| open.as_ref().is_none_or(|open| open.name != *lost));
-        let (archives_to, archived_until, failure) = (step.archives_to, step.archived_until, step.failure);
+        let archives_to = step.archives_to;
+        let archived_until = step.archived_until;
+        let failure = step.failure;
         let last = report
             .last
             .take()
             .or(open.clone().filter(|_| report.lost.is_none()));
-        let (images_failure, verification) = (self.backups.images_failure(), self.backups.verification());
+        let images_failure = self.backups.images_failure();
+        let verification = self.backups.verification();
         let report = BackupReport {
             archives_to,
             archived_until,
@@ -148,7 +151,8 @@ impl BackupLister {
 
     /// How long this server has been able to follow the present schedule. Must be called regularly.
     pub(super) fn followed_for(&self, schedule: Option<&BackupSchedule>, has_quorum: bool) -> Duration {
-        let (schedule, mut state) = (schedule.filter(|_| has_quorum), self.lock());
+        let schedule = schedule.filter(|_| has_quorum);
+        let mut state = self.lock();
         if state.followed.as_ref().map(|(followed, _)| followed) != schedule {
             state.followed = schedule.map(|schedule| (schedule.clone(), Instant::now()));
         }
@@ -159,11 +163,13 @@ impl BackupLister {
     }
 
     fn start(&self, continued: Option<String>) -> Instant {
-        let (listing, began) = (self.clone(), Instant::now());
+        let listing = self.clone();
+        let began = Instant::now();
         std::thread::spawn(move || {
             let report = contained(|| BackupReport::of(&listing.backups, &listing.data));
             let mut state = listing.lock();
-            (state.last, state.running) = (Some((report, began, continued)), None);
+            state.last = Some((report, began, continued));
+            state.running = None;
             listing.state.1.notify_all();
         });
         began
@@ -217,10 +223,8 @@ impl BackupListing {
         let Some(schedule) = schedule else {
             return Vec::new();
         };
-        let (place, mut found) = (
-            schedule.directory.display(),
-            self.of_images_and_verification(server),
-        );
+        let place = schedule.directory.display();
+        let mut found = self.of_images_and_verification(server);
         if let Some(failure) = unlisted {
             found.push(server.unchecked("the backups", failure.summary()));
         } else if self.is_late {

@@ -122,10 +122,12 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         {
             return running.clone();
         }
-        let ((sender, running), began) = (watch::channel(()), Instant::now());
+        let (sender, running) = watch::channel(());
+        let began = Instant::now();
         state.running = Some((began, running.clone()));
         drop(state);
-        let (cached, computing) = (self.clone(), compute());
+        let cached = self.clone();
+        let computing = compute();
         tokio::spawn(async move {
             if let Some(value) = controller_runtime::panics::contained("status", "", computing).await {
                 cached.lock().last = Some(ComputedValue {
@@ -161,7 +163,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn callers_share_a_computation_that_began_late_enough() {
-        let (cached, count) = (CachedValue::default(), AtomicU32::new(0));
+        let cached = CachedValue::default();
+        let count = AtomicU32::new(0);
         let compute = || {
             let number = count.fetch_add(1, Ordering::Relaxed);
             async move {

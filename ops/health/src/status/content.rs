@@ -74,7 +74,8 @@ fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a WriteOrigin)>) -> Vec<H
         ),
         turns,
     ): ((&Key, bool), Vec<(&str, &str)>)| {
-        let (object, mut rivals) = (subject(resource, namespace, name), [turns[0], turns[1]]);
+        let object = subject(resource, namespace, name);
+        let mut rivals = [turns[0], turns[1]];
         rivals.sort_unstable();
         let [one, other] = rivals.map(|(client, user)| format!("{client} ({user})"));
         let what = format!("{one} and {other} keep overwriting {object}");

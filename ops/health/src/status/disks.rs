@@ -54,7 +54,8 @@ impl DiskGauge {
     /// Measures the file system of a directory, which need not exist yet, and keeps a sample if one is due.
     pub(super) async fn measure(&self, usage: &'static str, dir: &Path) -> Result<ServerDisk, String> {
         let compute = || {
-            let (trend, dir) = (self.trend.clone(), dir.to_owned());
+            let trend = self.trend.clone();
+            let dir = dir.to_owned();
             on_thread(move || {
                 let mut disk = measured(usage, &dir).map_err(|error| error.to_string())?;
                 let mut trend = trend.lock().unwrap_or_else(PoisonError::into_inner);
@@ -102,7 +103,8 @@ impl ServerDisk {
         server: &ServerSelector,
         [low, filling]: [FindingName; 2],
     ) -> Vec<HealthFinding> {
-        let (free, path) = (self.free_bytes, self.path.display());
+        let free = self.free_bytes;
+        let path = self.path.display();
         let disk = format!("the disk of {server} for {path}");
         let mut found = Vec::new();
         if lacks_bytes(free, self.total_bytes) {
@@ -188,7 +190,8 @@ mod tests {
             (9, 10, 4, 100, 1),
             (0, 0, 0, 0, 0),
         ] {
-            let (free_bytes, total_bytes) = (free_gib << 30, total_gib << 30);
+            let free_bytes = free_gib << 30;
+            let total_bytes = total_gib << 30;
             let disk = ServerDisk {
                 free_bytes,
                 total_bytes,

@@ -63,7 +63,8 @@ impl ClusterStatus {
 
 impl ClusterFacts {
     pub(super) fn status(&self, now: Timestamp) -> ClusterStatus {
-        let (findings, membership) = (self.findings(now), &self.servers.membership);
+        let findings = self.findings(now);
+        let membership = &self.servers.membership;
         let workers = self
             .objects
             .as_ref()

@@ -117,7 +117,8 @@ pub(super) fn of_files(server: &ServerSelector, dir: &Path) -> Vec<HealthFinding
 }
 
 fn of_rotation(subject: RotationSubject, word: &str, phase: RotationPhase) -> Option<HealthFinding> {
-    let (noun, command) = (subject.noun(), subject.command());
+    let noun = subject.noun();
+    let command = subject.command();
     let (state, fix) = match phase {
         RotationPhase::Single => return None,
         RotationPhase::Trusted => (format!("the new {noun} does not sign yet"), command.to_owned()),
@@ -179,7 +180,9 @@ pub(super) fn of_key_file(
 
 /// The findings about the keys with which the stored objects are encrypted.
 pub(super) fn of_keyring(server: &ServerSelector, view: &View, keyring: &Keyring) -> Vec<HealthFinding> {
-    let (current, mut found, mut outdated) = (keyring.current(), Vec::new(), 0);
+    let current = keyring.current();
+    let mut found = Vec::new();
+    let mut outdated = 0;
     for (id, count) in view
         .sealings()
         .filter(|(id, count)| *count > 0 && ***id != *current)
@@ -224,7 +227,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_named_once_its_renewal_is_late() {
-        let (now, day) = (Timestamp::UNIX_EPOCH, SignedDuration::from_hours(24));
+        let now = Timestamp::UNIX_EPOCH;
+        let day = SignedDuration::from_hours(24);
         // The days until the end and until the renewal. A CA has no renewal.
         for (end, renewal, state, expected) in [
             (300, Some(200), "ok", None),

@@ -281,7 +281,9 @@ impl ServerChecks {
             return Default::default();
         };
         let files = || {
-            let (server, store, dir) = (server.clone(), self.store().clone(), self.member_dir());
+            let server = server.clone();
+            let store = self.store().clone();
+            let dir = self.member_dir();
             on_thread(move || {
                 let Some(dir) = dir else { return Vec::new() };
                 confirmed(|| {
@@ -293,7 +295,8 @@ impl ServerChecks {
             })
         };
         let key_file = || {
-            let (server, view) = (server.clone(), self.store().view());
+            let server = server.clone();
+            let view = self.store().view();
             let needed = self.member_dir().zip(self.parts.keyring.clone());
             on_thread(move || {
                 needed.and_then(|(dir, keyring)| keys::of_key_file(&server, &dir, &view, &keyring))
@@ -347,7 +350,8 @@ impl ServerChecks {
         let Some(listing) = &self.listing else {
             return Default::default();
         };
-        let (reading, schedule) = (listing.clone(), self.schedule());
+        let reading = listing.clone();
+        let schedule = self.schedule();
         let (listed, disk) = tokio::join!(
             on_thread(move || reading.read(Duration::ZERO, CHECK_MAX)),
             self.backup_disk(schedule.as_ref())

@@ -82,10 +82,12 @@ impl HealthReporter {
     /// Answers the other servers, takes the samples for trends, and keeps the metrics new while they are scraped. `client` has
     /// all permissions. The server counts as crashed unless this ends through `stop`.
     pub fn run(&self, client: kube::Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        let (reporter, requests) = (self.clone(), self.store().summaries().requests());
+        let reporter = self.clone();
+        let requests = self.store().summaries().requests();
         *lock(&self.0.client) = Some(client.clone());
         Box::pin(async move {
-            let (own, client) = (&reporter.0.own, &client);
+            let own = &reporter.0.own;
+            let client = &client;
             let requests = futures::stream::unfold(requests, async |mut requests| {
                 Some((requests.recv().await?, requests))
             });
@@ -140,7 +142,8 @@ impl HealthReporter {
     pub fn page(&self) -> StatusPage {
         let reporter = self.clone();
         Arc::new(move || {
-            let (reporter, client) = (reporter.clone(), lock(&reporter.0.client).clone());
+            let client = lock(&reporter.0.client).clone();
+            let reporter = reporter.clone();
             Box::pin(async move { Some(reporter.evaluated(client?, Duration::ZERO).await.json.clone()) })
         })
     }
@@ -180,7 +183,8 @@ impl HealthReporter {
         let client = lock(&self.0.client).clone().unwrap_or(client);
         Box::pin(async move {
             let evaluate = move || {
-                let (reporter, client) = (self.clone(), client.clone());
+                let reporter = self.clone();
+                let client = client.clone();
                 async move { Arc::new(reporter.collect(&client).await.status(Timestamp::now())) }.boxed()
             };
             self.0
@@ -317,7 +321,8 @@ impl HealthReporter {
     /// The members that have been learners for too long. The time counts from the first call that saw each learner, so this
     /// must be called regularly.
     fn late_learners(&self) -> Vec<MemberId> {
-        let (members, mut since) = (self.store().members(), lock(&self.0.learners));
+        let members = self.store().members();
+        let mut since = lock(&self.0.learners);
         let learners = members.iter().filter(|member| !member.is_voter);
         *since = learners
             .map(|learner| {

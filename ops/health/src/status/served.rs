@@ -242,8 +242,9 @@ pub(super) fn of_virtual_address(server: &ServerSelector) -> Option<HealthFindin
 }
 
 fn merged(results: impl Iterator<Item = (&'static str, ObjectCheckResult)>) -> ObjectInspection {
-    let (mut inspection, mut all, mut has_failing) =
-        (ObjectInspection::default(), CheckOutput::default(), true);
+    let mut inspection = ObjectInspection::default();
+    let mut all = CheckOutput::default();
+    let mut has_failing = true;
     for (name, checked) in results {
         match checked {
             Ok(outcome) => all.append(outcome),

@@ -149,7 +149,8 @@ impl MemberFacts {
         &self,
         describe: impl Fn([&ListedMember; 2], &PeerLink) -> Option<String>,
     ) -> Vec<LinkDescription<'_>> {
-        let (members, mut found) = (&self.membership.members, Vec::new());
+        let members = &self.membership.members;
+        let mut found = Vec::new();
         for (index, one) in members.iter().enumerate() {
             for other in &members[index + 1..] {
                 let from = |from, to| Some(([from, to], describe([from, to], self.link(from, to)?)?));
@@ -160,7 +161,8 @@ impl MemberFacts {
     }
 
     fn of_member(&self, member: &ListedMember, down: &[LinkDescription<'_>]) -> Vec<HealthFinding> {
-        let (server, mut found) = (self.name(member), Vec::new());
+        let server = self.name(member);
+        let mut found = Vec::new();
         let label = format!("{} {}", member.noun(), member.label());
         let summary = self.summaries.get(&member.id);
         let has_fault = summary.is_some_and(|summary| {
@@ -242,7 +244,8 @@ impl MemberFacts {
         };
         let finding = |(member, ahead_ms): (&ListedMember, i64)| {
             let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
-            let (server, amount) = (self.name(member), span((ahead_ms.unsigned_abs() + 500) / 1000));
+            let server = self.name(member);
+            let amount = span((ahead_ms.unsigned_abs() + 500) / 1000);
             let what = format!("the clock of {server} is {amount} {direction} that of the other servers");
             server.finding(
                 FindingName::ClockSkew,
@@ -360,7 +363,8 @@ mod tests {
         };
         let answers = |server: char| !has(format!("{asked}{server}x"));
         let member = |id: char| {
-            let (name, role) = (id.to_string(), if id == 'a' { "leader" } else { "voter" });
+            let name = id.to_string();
+            let role = if id == 'a' { "leader" } else { "voter" };
             json!({"id": name, "name": name, "address": format!("{id}:1"), "role": role, "reachable": answers(id)})
         };
         let summary = |from: char| {

@@ -55,7 +55,8 @@ impl WitnessHealthChecks for WitnessChecks {
             witness,
             &json!({"isSound": self.store.is_sound()}),
         ));
-        let (has_leader, disks) = (self.store.in_contact(CONTACT_MAX), Vec::from_iter(disk));
+        let has_leader = self.store.in_contact(CONTACT_MAX);
+        let disks = Vec::from_iter(disk);
         let summary = ServerSummary {
             findings,
             has_leader,
@@ -89,7 +90,9 @@ impl WitnessChecks {
 
     /// Also returns the end of the next certificate.
     async fn check_files(&self, witness: &ServerSelector) -> (Option<Timestamp>, Vec<HealthFinding>) {
-        let (own, store, dir) = (witness.clone(), self.store.clone(), self.dir.clone());
+        let own = witness.clone();
+        let store = self.store.clone();
+        let dir = self.dir.clone();
         let checking = on_thread(move || {
             let mut found = confirmed(|| Vec::from_iter(storage::damaged_file(&own, &store, &dir)));
             let now = Timestamp::now();

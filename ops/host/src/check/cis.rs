@@ -227,7 +227,8 @@ mod tests {
 
     #[test]
     fn every_control_is_answered_once() {
-        let (data_dir, settings) = (Path::new("/nonexistent"), &HostSettings::default());
+        let data_dir = Path::new("/nonexistent");
+        let settings = &HostSettings::default();
         let answers = CisTarget {
             role: ServiceRole::Server,
             has_node: true,

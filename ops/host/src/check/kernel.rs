@@ -134,10 +134,8 @@ fn network(wanted: &IntendedUse) -> Vec<HostFinding> {
 
 /// What a node with these settings needs; `value` returns the one of a flag.
 pub(super) fn needs(value: &impl Fn(&str) -> Option<String>) -> NetworkRequirements {
-    let (cni, pods) = (
-        value("cni"),
-        value("cluster-cidr").unwrap_or_else(|| "10.244.0.0/16".to_owned()),
-    );
+    let cni = value("cni");
+    let pods = value("cluster-cidr").unwrap_or_else(|| "10.244.0.0/16".to_owned());
     NetworkRequirements {
         pods: pods.split(',').filter_map(IpRange::parse).collect(),
         connects_pods: cni.as_deref() != Some("none"),

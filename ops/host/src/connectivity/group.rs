@@ -105,7 +105,8 @@ impl ProbeGroup<'_> {
         );
         let mut steps = steps_to(&api.await?, None);
         self.create(&ACCOUNTS, ACCOUNT, None).await?;
-        let (mut answerers, mut services) = (Vec::new(), Vec::new());
+        let mut answerers = Vec::new();
+        let mut services = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
             let name = format!("answer-{number}");
             let spec = json!({"selector": {LABEL: name}, "ports": [{"port": PORT}], "ipFamilyPolicy": "PreferDualStack"});

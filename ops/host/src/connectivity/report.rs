@@ -47,7 +47,8 @@ pub(super) fn findings(node: &str, states: Vec<CheckPodState>) -> Vec<Connectivi
     let log = format!(
         "check that the service kontiki runs on {node}, and read its log there: journalctl -u kontiki"
     );
-    let (mut failures, mut unchecked) = (Vec::new(), None);
+    let mut failures = Vec::new();
+    let mut unchecked = None;
     for state in states {
         match state {
             CheckPodState::Ended(more) => failures.extend(more),

@@ -19,7 +19,8 @@ pub(super) const FILE: &str = "/etc/kontiki/proxy.env";
 /// # Errors
 /// A value cannot be written into the file.
 pub(super) fn plan(may_change: bool) -> Result<Option<String>, Failure> {
-    let (wanted, present) = (text(variable)?, std::fs::read_to_string(FILE).ok());
+    let wanted = text(variable)?;
+    let present = std::fs::read_to_string(FILE).ok();
     if wanted.is_none() || wanted == present {
         return Ok(None);
     }

@@ -74,7 +74,8 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
             .filter(|_| !member.is_witness)
             .map(|index| workers.remove(index).name);
         let name = node.clone().unwrap_or_else(|| servers.handle(member).to_owned());
-        let (id, version) = (member.id.clone(), member.version.clone());
+        let id = member.id.clone();
+        let version = member.version.clone();
         UpgradeHost {
             name,
             role: if member.is_witness {
@@ -121,7 +122,8 @@ pub fn is_ready(node: &Value) -> bool {
 
 impl UpgradeHost {
     fn of_node(node: &Value) -> Self {
-        let (name, info) = (text(&node["metadata"]["name"]), &node["status"]["nodeInfo"]);
+        let name = text(&node["metadata"]["name"]);
+        let info = &node["status"]["nodeInfo"];
         // A node reports its addresses itself, so only an IP address is passed on to ssh.
         let mut addresses = items(&node["status"]["addresses"])
             .iter()
@@ -150,7 +152,8 @@ impl UpgradeHost {
 
     /// Refuses a machine that is not this host, or whose program something else manages.
     pub fn check(&self, found: &HostInspection) -> Result<(), Failure> {
-        let (label, name) = (self.label(), &self.name);
+        let label = self.label();
+        let name = &self.name;
         let unfit = |why: &str| {
             Failure::new(
                 FailureCode::Unfit,
@@ -314,7 +317,8 @@ mod tests {
 
     #[test]
     fn only_the_server_that_is_down_may_be_stopped() {
-        let (mut servers, hosts): (MemberList, _) = (json_tree::from_value(servers()).unwrap(), hosts());
+        let mut servers: MemberList = json_tree::from_value(servers()).unwrap();
+        let hosts = hosts();
         assert_eq!(unhealthy(&servers, Some(&hosts[0])), None);
         assert_eq!(
             unhealthy(&servers, Some(&hosts[1])).unwrap(),

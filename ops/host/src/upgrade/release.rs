@@ -99,7 +99,8 @@ impl KontikiRelease {
             ))
             .fix("name a whole release, or leave the host out with --skip"));
         };
-        let (name, sum) = ((*name).to_owned(), sum.clone());
+        let name = (*name).to_owned();
+        let sum = sum.clone();
         self.file(&name, sum)
     }
 
@@ -169,7 +170,8 @@ fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static s
 
 /// Returns the SHA-256 of a file in hexadecimal digits. Fails if `expected` is given and differs.
 fn verify(name: &str, mut file: impl std::io::Read, expected: Option<&str>) -> Result<String, Failure> {
-    let (mut context, mut buffer) = (Context::new(&SHA256), vec![0; 1 << 16]);
+    let mut context = Context::new(&SHA256);
+    let mut buffer = vec![0; 1 << 16];
     while let count @ 1.. = file.read(&mut buffer).step(&format!("cannot read {name}"))? {
         context.update(&buffer[..count]);
     }
@@ -266,7 +268,8 @@ mod tests {
     #[test]
     fn files_with_other_checksums_are_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let (source, name) = (folder.path().to_str().unwrap(), "kontiki-1.0.0-amd64.tar.gz");
+        let source = folder.path().to_str().unwrap();
+        let name = "kontiki-1.0.0-amd64.tar.gz";
         let code = |source, pinned, machine| {
             let archive =
                 KontikiRelease::open(source, pinned).and_then(|mut release| release.archive(machine));

@@ -200,7 +200,8 @@ fn what_is_no_image_is_refused_as_such() {
 
 #[test]
 fn damage_is_named() {
-    let (layout, layer) = (Sample::layout(&["one"]), blob_name("one"));
+    let layout = Sample::layout(&["one"]);
+    let layer = blob_name("one");
     let mut header = layout.tar();
     header[1024] ^= 1;
     let old = saved(["1/layer.tar", "2.tar", "3"]);

@@ -100,7 +100,8 @@ async fn pushed(cluster: &Cluster, layers: &[&str], script: &str) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn only_missing_layers_are_sent() {
-    let (cluster, large) = (Cluster::default(), "x".repeat(600_000));
+    let cluster = Cluster::default();
+    let large = "x".repeat(600_000);
     assert_eq!(pushed(&cluster, &[&large, "one", "one"], "").await, "2 of 2");
     assert_eq!(pushed(&cluster, &[&large, "two"], "").await, "1 of 2");
     assert_eq!(pushed(&cluster, &[&large, "two"], "").await, "0 of 2");

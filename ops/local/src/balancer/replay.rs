@@ -33,7 +33,8 @@ impl ReplayBuffer {
         if server.write_all(&self.sent).await.is_err() {
             return ReplayOutcome::Refused;
         }
-        let (mut from_client, mut from_server) = ([0; 4096], [0; 4096]);
+        let mut from_client = [0; 4096];
+        let mut from_server = [0; 4096];
         while self.sent.len() < OPENING_MAX {
             tokio::select! {
                 read = server.read(&mut from_server) => return match read {

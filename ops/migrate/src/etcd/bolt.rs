@@ -85,7 +85,8 @@ impl BoltReader {
 
     /// Visits the elements of a bucket in the order of their keys. Returns whether the bucket exists.
     pub(super) fn visit(&self, bucket: &str, visitor: &mut BoltVisitor<'_>) -> io::Result<bool> {
-        let (mut found, mut seen) = (None, HashSet::new());
+        let mut found = None;
+        let mut seen = HashSet::new();
         self.descend(self.root, 0, &mut seen, &mut |key, value, offset| {
             if key == bucket.as_bytes() {
                 found = Some((value.to_vec(), offset));
@@ -146,7 +147,8 @@ fn leaf(page: &[u8], offset: u64, visitor: &mut BoltVisitor<'_>) -> io::Result<(
     }
     for element in (1..=index(number(page, 10, 2)?)?).map(|element| element * HEAD) {
         let field = |at| number(page, element + at, 4).and_then(index);
-        let (key_at, key_bytes) = (element + field(4)?, field(8)?);
+        let key_at = element + field(4)?;
+        let key_bytes = field(8)?;
         let value_at = key_at + key_bytes;
         visitor(
             part(page, key_at, key_bytes)?,
@@ -203,7 +205,9 @@ impl BoltWriter {
         let mut level = std::mem::take(&mut self.leaves);
         while level.len() > 1 {
             // Parts of nearly equal size, because bbolt expects at least two elements in a branch.
-            let (parts, mut rest, mut above) = (level.len().div_ceil(BRANCH_MAX), &level[..], Vec::new());
+            let parts = level.len().div_ceil(BRANCH_MAX);
+            let mut rest = &level[..];
+            let mut above = Vec::new();
             for left in (1..=parts).rev() {
                 let children;
                 (children, rest) = rest.split_at(rest.len() / left);
@@ -220,7 +224,8 @@ impl BoltWriter {
     pub(super) fn finish(mut self) -> io::Result<(File, u64)> {
         let mut buckets = std::mem::take(&mut self.buckets);
         buckets.sort();
-        let (root, free_list) = (self.leaf(&buckets, true)?, self.page(FREE_LIST, 0, &[])?);
+        let root = self.leaf(&buckets, true)?;
+        let free_list = self.page(FREE_LIST, 0, &[])?;
         for id in 0..2 {
             let mut page = head(id, META, 0, 0);
             [MAGIC, VERSION, PAGE as u64, 0]
@@ -251,7 +256,8 @@ impl BoltWriter {
     }
 
     fn leaf(&mut self, elements: &[(Vec<u8>, Vec<u8>)], are_buckets: bool) -> io::Result<u64> {
-        let (mut table, mut data) = (Vec::new(), Vec::new());
+        let mut table = Vec::new();
+        let mut data = Vec::new();
         for (before, (key, value)) in elements.iter().enumerate() {
             let offset = (elements.len() - before) * HEAD + data.len();
             for field in [usize::from(are_buckets), offset, key.len(), value.len()] {
@@ -264,7 +270,8 @@ impl BoltWriter {
     }
 
     fn branch(&mut self, children: &[(Vec<u8>, u64)]) -> io::Result<u64> {
-        let (mut table, mut data) = (Vec::new(), Vec::new());
+        let mut table = Vec::new();
+        let mut data = Vec::new();
         for (before, (key, page)) in children.iter().enumerate() {
             put(
                 &mut table,
@@ -279,7 +286,8 @@ impl BoltWriter {
     }
 
     fn page(&mut self, kind: u64, count: usize, body: &[u8]) -> io::Result<u64> {
-        let (id, pages) = (self.next, (HEAD + body.len()).div_ceil(PAGE));
+        let id = self.next;
+        let pages = (HEAD + body.len()).div_ceil(PAGE);
         let mut page = head(id, kind, count as u64, pages as u64 - 1);
         page.extend_from_slice(body);
         page.resize(pages * PAGE, 0);

@@ -162,7 +162,8 @@ impl EtcdFlags {
             "the URL has more than a host and a port"
         );
         let connect = tower::service_fn(move |_: Uri| {
-            let (host, tls) = (host.clone(), tls.clone());
+            let host = host.clone();
+            let tls = tls.clone();
             async move {
                 let tcp = TcpStream::connect((host, port)).await?;
                 tcp.set_nodelay(true)?;
@@ -235,7 +236,8 @@ impl EmptyEtcd {
         let lease: LeaseGrantResponse = self
             .call("create a lease", "/etcdserverpb.Lease/LeaseGrant", request)
             .await?;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for key in snapshot.keys() {
             let value = snapshot.get(key).step("cannot read the written snapshot")?.value;
             if batch.len() == BATCH_KEYS_MAX || bytes + value.len() > BATCH_BYTES_MAX {
@@ -333,10 +335,8 @@ impl EmptyEtcd {
             grpc.ready()
                 .await
                 .map_err(|error| tonic::Status::from_error(error.into()))?;
-            let (path, codec) = (
-                PathAndQuery::from_static(method),
-                tonic_prost::ProstCodec::default(),
-            );
+            let path = PathAndQuery::from_static(method);
+            let codec = tonic_prost::ProstCodec::default();
             grpc.unary(tonic::Request::new(request), path, codec).await
         };
         let why = match tokio::time::timeout(ANSWER_MAX, exchange).await {

@@ -167,7 +167,8 @@ impl EncryptionConfiguration {
             .split(|byte| *byte == b':')
             .skip(2)
             .map(String::from_utf8_lossy);
-        let (provider, name) = (words.next().unwrap_or_default(), words.nth(1).unwrap_or_default());
+        let provider = words.next().unwrap_or_default();
+        let name = words.nth(1).unwrap_or_default();
         let name: String = name.chars().take(64).collect();
         let failure = Failure::new(FailureCode::Conflict, format!("cannot decrypt {path}"));
         if provider == "kms" {
@@ -241,17 +242,16 @@ impl ProviderKey {
                 let (start, text) = sealed
                     .split_first_chunk::<16>()
                     .filter(|(_, text)| !text.is_empty())?;
-                let (key, mut text) = (
-                    PaddedBlockDecryptingKey::cbc_pkcs7(self.block()?).ok()?,
-                    text.to_vec(),
-                );
+                let key = PaddedBlockDecryptingKey::cbc_pkcs7(self.block()?).ok()?;
+                let mut text = text.to_vec();
                 key.decrypt(&mut text, DecryptionContext::Iv128(FixedLength::from(start)))
                     .ok()
                     .map(|plain| plain.to_vec())
             }
             EncryptionProvider::AesGcm => {
                 let (nonce, text) = sealed.split_first_chunk::<12>()?;
-                let (key, mut text) = (self.galois()?, text.to_vec());
+                let key = self.galois()?;
+                let mut text = text.to_vec();
                 let plain =
                     key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut text);
                 plain.ok().map(|plain| plain.to_vec())
@@ -259,7 +259,8 @@ impl ProviderKey {
             EncryptionProvider::Secretbox => {
                 let (nonce, rest) = sealed.split_first_chunk::<24>()?;
                 let (tag, text) = rest.split_first_chunk::<16>()?;
-                let ((mut stream, authenticator), mut text) = (self.secretbox(nonce)?, text.to_vec());
+                let (mut stream, authenticator) = self.secretbox(nonce)?;
+                let mut text = text.to_vec();
                 aws_lc_rs::constant_time::verify_slices_are_equal(
                     tag,
                     &authenticator.compute_unpadded(&text),
@@ -274,10 +275,8 @@ impl ProviderKey {
     fn seal(&self, path: &str, mut text: Vec<u8>) -> Option<Vec<u8>> {
         match self.provider {
             EncryptionProvider::AesCbc => {
-                let (start, key) = (
-                    random::<16>()?,
-                    PaddedBlockEncryptingKey::cbc_pkcs7(self.block()?).ok()?,
-                );
+                let start = random::<16>()?;
+                let key = PaddedBlockEncryptingKey::cbc_pkcs7(self.block()?).ok()?;
                 key.less_safe_encrypt(&mut text, EncryptionContext::Iv128(FixedLength::from(&start)))
                     .ok()?;
                 Some([&start[..], &text].concat())
@@ -321,7 +320,8 @@ impl ProviderKey {
 
     /// As in NaCl, the first 32 bytes of the stream are the key of the authenticator.
     fn secretbox(&self, nonce: &[u8]) -> Option<(XSalsa20, Poly1305)> {
-        let (mut stream, mut key) = (XSalsa20::new_from_slices(&self.secret, nonce).ok()?, [0; 32]);
+        let mut stream = XSalsa20::new_from_slices(&self.secret, nonce).ok()?;
+        let mut key = [0; 32];
         stream.apply_keystream(&mut key);
         Some((stream, Poly1305::new_from_slice(&key).ok()?))
     }

@@ -101,7 +101,8 @@ impl EtcdSnapshot {
                 ));
             }
         }
-        let (mut index, mut revision) = (BTreeMap::new(), 0);
+        let mut index = BTreeMap::new();
+        let mut revision = 0;
         let has_keys = database.visit("key", &mut |version, value, offset| {
             if main_revision(version)? < revision {
                 return Err(damaged("its revisions do not ascend"));
@@ -231,7 +232,8 @@ fn encoded_revision(main: u64) -> Vec<u8> {
 /// The SHA-256 of the first bytes of a file.
 fn sum(file: &File, length: u64) -> io::Result<Vec<u8>> {
     const CHUNK_BYTES: u64 = 1 << 20;
-    let (mut context, mut buffer) = (Context::new(&SHA256), vec![0; CHUNK_BYTES as usize]);
+    let mut context = Context::new(&SHA256);
+    let mut buffer = vec![0; CHUNK_BYTES as usize];
     for offset in (0..length).step_by(CHUNK_BYTES as usize) {
         let chunk = &mut buffer[..CHUNK_BYTES.min(length - offset) as usize];
         file.read_exact_at(chunk, offset)?;
@@ -284,10 +286,8 @@ mod tests {
     #[test]
     fn no_damaged_head_of_a_page_causes_a_panic() {
         let path = written("damage", 40);
-        let (file, whole) = (
-            File::options().write(true).open(&path).expect("a file"),
-            std::fs::read(&path).expect("a file"),
-        );
+        let file = File::options().write(true).open(&path).expect("a file");
+        let whole = std::fs::read(&path).expect("a file");
         let mut refused = 0;
         for at in (0..whole.len()).filter(|at| at % 4096 < 48) {
             for byte in [0, 0xff] {

@@ -70,7 +70,8 @@ pub fn omission(object: &Value) -> Option<&'static str> {
 /// Removes what binds an object to its cluster.
 pub fn clean(object: &mut Value) {
     let (api_version, name) = kind(object);
-    let (api_version, name) = (api_version.to_owned(), name.to_owned());
+    let api_version = api_version.to_owned();
+    let name = name.to_owned();
     match (api_version.as_str(), name.as_str()) {
         ("v1", "Namespace") => drop(remove(object, "spec")),
         ("v1", "PersistentVolumeClaim") => drop(remove(object, "spec.volumeName")),

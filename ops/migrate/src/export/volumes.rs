@@ -6,7 +6,9 @@ use json_tree::Value;
 
 /// The warnings for the PersistentVolumes of a cluster.
 pub(super) fn warnings(volumes: impl Iterator<Item = Value>) -> Vec<String> {
-    let (mut all, mut copies, mut locked) = (0_usize, 0_usize, 0_usize);
+    let mut all = 0_usize;
+    let mut copies = 0_usize;
+    let mut locked = 0_usize;
     for volume in volumes {
         let Some(place) = Dataset::of(&volume) else {
             continue;

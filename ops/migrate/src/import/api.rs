@@ -38,7 +38,8 @@ pub(super) async fn read(remote: &KubeconfigClient, objects: &mut ObjectCollecto
     objects.survey.issuer = str_at(&issuer, "issuer").to_owned();
     let first = get(remote, "/api/v1/namespaces", &[("limit", "1")], JSON).await?;
     let revision = str_at(&first, "metadata.resourceVersion");
-    let (mut custom, mut skipped) = (Vec::new(), BTreeSet::from(["events.k8s.io/v1".to_owned()]));
+    let mut custom = Vec::new();
+    let mut skipped = BTreeSet::from(["events.k8s.io/v1".to_owned()]);
     let mut known = BTreeSet::new();
     let definitions = SourceResource::new(
         "apiextensions.k8s.io/v1",
@@ -127,10 +128,8 @@ impl SourceResource {
         } else {
             "api"
         };
-        let (path, mut token) = (
-            format!("/{root}/{}/{}", self.api_version, self.plural),
-            String::new(),
-        );
+        let path = format!("/{root}/{}/{}", self.api_version, self.plural);
+        let mut token = String::new();
         loop {
             let query = match (token.as_str(), revision) {
                 ("", "") => vec![("limit", PAGE)],
@@ -179,17 +178,17 @@ async fn discover(
         for (group, version) in
             groups.flat_map(|group| list_at(group, "versions").iter().map(move |one| (group, one)))
         {
-            let (group, name) = (str_at(group, "metadata.name"), str_at(version, "version"));
+            let group = str_at(group, "metadata.name");
+            let name = str_at(version, "version");
             let api_version = format!("{group}/{name}").trim_start_matches('/').to_owned();
             for resource in list_at(version, "resources")
                 .iter()
                 .filter(|_| !skipped.contains(&api_version))
             {
-                let (plural, verbs) = (str_at(resource, "resource"), strings_at(resource, "verbs"));
-                let (qualified, is_ours) = (
-                    format!("{plural}.{group}"),
-                    apiserver::has_resource(group, name, Some(plural)),
-                );
+                let plural = str_at(resource, "resource");
+                let verbs = strings_at(resource, "verbs");
+                let qualified = format!("{plural}.{group}");
+                let is_ours = apiserver::has_resource(group, name, Some(plural));
                 let is_better = found
                     .get(&qualified)
                     .is_none_or(|(was_ours, _)| is_ours && !was_ours);

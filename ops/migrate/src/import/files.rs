@@ -45,7 +45,8 @@ pub(super) fn read(
     encryption: &EncryptionConfiguration,
     objects: &mut ObjectCollector,
 ) -> Result<u64, Failure> {
-    let (mut start, failed) = (Vec::new(), |error| unreadable(path, &error));
+    let mut start = Vec::new();
+    let failed = |error| unreadable(path, &error);
     File::open(path)
         .and_then(|file| file.take(64).read_to_end(&mut start))
         .map_err(failed)?;

@@ -38,7 +38,8 @@ pub(super) fn release(
     tree: &mut Value,
     findings: &mut ImportFindings,
 ) -> bool {
-    let (all, mut kept) = (strings_at(tree, PATH), Vec::new());
+    let all = strings_at(tree, PATH);
+    let mut kept = Vec::new();
     for finalizer in all.iter().copied() {
         let ends = match finalizer {
             OF_BALANCER => survey.has_service_lb() && str_at(tree, "spec.loadBalancerClass").is_empty(),

@@ -84,7 +84,8 @@ fn describe(survey: &SourceSurvey, host: &SourceHost, flag: &K3sFlag, findings: 
     } else {
         name.to_owned()
     };
-    let ((setting, value), remark) = (flag.setting(), flag.row.remark);
+    let (setting, value) = flag.setting();
+    let remark = flag.row.remark;
     let (entry, instead) = match flag.row.action {
         "node" => {
             let value = if OF_ONE_HOST.contains(&setting) {

@@ -189,7 +189,8 @@ impl ObjectCollector {
             self.entries
                 .push(Arc::new(Entry::new(object, revision, revision)));
         }
-        let (count, state) = (self.entries.len(), FrozenState::of(revision, self.entries));
+        let count = self.entries.len();
+        let state = FrozenState::of(revision, self.entries);
         assert_eq!(state.view().len(), count, "the source has each key once");
         Ok((state, settings, self.findings.sorted()))
     }
@@ -315,7 +316,8 @@ impl ObjectCollector {
 fn uid() -> String {
     let mut bytes = [0u8; 16];
     aws_lc_rs::rand::fill(&mut bytes).expect("the operating system has randomness");
-    (bytes[6], bytes[8]) = ((bytes[6] & 0x0f) | 0x40, (bytes[8] & 0x3f) | 0x80);
+    bytes[6] = (bytes[6] & 0x0f) | 0x40;
+    bytes[8] = (bytes[8] & 0x3f) | 0x80;
     let hex = format!("{:032x}", u128::from_be_bytes(bytes));
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }

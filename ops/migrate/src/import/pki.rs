@@ -115,7 +115,8 @@ impl SourcePki {
 
     /// Refuses the keys of another cluster. `trusted` has the authorities that the pods of the source trust, if it shows them.
     pub(super) fn check(&self, trusted: &str) -> Result<(), Failure> {
-        let (trusted, own) = (certificates(trusted), key_id(self.authority.certificate()));
+        let trusted = certificates(trusted);
+        let own = key_id(self.authority.certificate());
         if trusted.is_empty() || trusted.iter().any(|known| key_id(known) == own) {
             return Ok(());
         }
@@ -130,10 +131,8 @@ impl SourcePki {
     /// The Secret in which servers keep the authority of the front proxy.
     pub(super) fn front_proxy_secret(&self) -> Option<Value> {
         let issued = self.front_proxy.as_ref()?.issued();
-        let (certificate, key) = (
-            STANDARD.encode(issued.certificate_pem()),
-            STANDARD.encode(issued.key_pem()),
-        );
+        let certificate = STANDARD.encode(issued.certificate_pem());
+        let key = STANDARD.encode(issued.key_pem());
         Some(json!({
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
             "metadata": {"name": crate::export::FRONT_PROXY, "namespace": "kube-system"},
@@ -144,7 +143,8 @@ impl SourcePki {
     /// Writes the files into the directory of a server.
     pub(super) fn install(self, dir: &Path) -> Result<(), Failure> {
         const WRITE: &str = "cannot write the keys";
-        let (pki, issued) = (dir.join("pki"), self.authority.issued());
+        let pki = dir.join("pki");
+        let issued = self.authority.issued();
         write_private(&pki.join("ca.crt"), &issued.certificate_pem())?;
         write_private(&pki.join("ca.key"), &issued.key_pem())?;
         write_private(
@@ -177,8 +177,10 @@ fn authority(
     name: &str,
     remarks: &mut Vec<(FindingTemplate, Option<String>)>,
 ) -> Result<CertificateAuthority, Failure> {
-    let (path, key_path) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
-    let (certificate, key) = (text(&path)?, text(&key_path)?);
+    let path = dir.join(format!("{name}.crt"));
+    let key_path = dir.join(format!("{name}.key"));
+    let certificate = text(&path)?;
+    let key = text(&key_path)?;
     let issued = IssuedCertificate::from_pem(certificate.as_bytes(), key.as_bytes());
     let issued = issued.ok_or_else(|| unusable(&path, "it or its key is not complete PEM"))?;
     RenewableCertificate::of(&issued)

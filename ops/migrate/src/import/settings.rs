@@ -29,7 +29,8 @@ pub(super) fn fixed(survey: &SourceSurvey, flags: &ClusterFlags) -> Result<Clust
         .map(String::as_str)
         .filter(|range| !range.is_empty())
         .collect();
-    let (allocated, is_rancher) = (allocated.join(","), survey.is_of_rancher());
+    let allocated = allocated.join(",");
+    let is_rancher = survey.is_of_rancher();
     let (pods, services) = if is_rancher {
         ("10.42.0.0/16", "10.43.0.0/16")
     } else {

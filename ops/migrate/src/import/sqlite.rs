@@ -41,7 +41,8 @@ pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<Fi
         }
         log => log?,
     };
-    let (length, mut head) = (log.metadata()?.len(), Vec::new());
+    let length = log.metadata()?.len();
+    let mut head = Vec::new();
     log.take(LOG_HEAD_BYTES).read_to_end(&mut head)?;
     // The head begins with a magic number, a version and the size of a page.
     let is_whole = match head.as_chunks().0 {
@@ -119,9 +120,12 @@ fn verify(connection: &Connection, length: u64) -> rusqlite::Result<String> {
 
 fn index(connection: &Connection) -> rusqlite::Result<(BTreeMap<String, i64>, i64)> {
     let mut statement = connection.prepare("SELECT id, CAST(name AS TEXT), deleted FROM kine ORDER BY id")?;
-    let (mut rows, mut index, mut last) = (statement.query([])?, BTreeMap::new(), 0);
+    let mut rows = statement.query([])?;
+    let mut index = BTreeMap::new();
+    let mut last = 0;
     while let Some(row) = rows.next()? {
-        let (name, deleted): (String, Option<i64>) = (row.get(1)?, row.get(2)?);
+        let name: String = row.get(1)?;
+        let deleted: Option<i64> = row.get(2)?;
         last = row.get(0)?;
         match deleted.unwrap_or(0) {
             0 => index.insert(name, last),

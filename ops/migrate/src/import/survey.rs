@@ -238,7 +238,8 @@ impl SourceSurvey {
             .into_iter()
             .find(|name| version.contains(&format!("+{name}")));
         self.distribution = self.distribution.or(distribution);
-        let (labels, annotations) = (&node["metadata"]["labels"], &node["metadata"]["annotations"]);
+        let labels = &node["metadata"]["labels"];
+        let annotations = &node["metadata"]["annotations"];
         let is_server = labels["node-role.kubernetes.io/control-plane"].is_string();
         self.server_nodes.extend(is_server.then(|| name.to_owned()));
         if is_server && minor(version) > minor(&self.host_version) {
@@ -257,7 +258,8 @@ impl SourceSurvey {
             return;
         };
         let variables = serde_json::from_str(annotation("node-env")).unwrap_or_default();
-        let (name, options) = (format!("nodes/{name}"), K3sOptions::of_node(&words, &variables));
+        let name = format!("nodes/{name}");
+        let options = K3sOptions::of_node(&words, &variables);
         if !is_server {
             return self.hosts.push(SourceHost {
                 name,

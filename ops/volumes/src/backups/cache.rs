@@ -34,7 +34,8 @@ pub(super) fn of(context: &VolumeOpsContext, repository: &VolumeRepository) -> O
 pub(super) async fn sweep(context: &VolumeOpsContext) {
     loop {
         tokio::time::sleep(SWEEP_EVERY).await;
-        let (state, top) = (context.state(), context.server_dir.join(FOLDER));
+        let state = context.state();
+        let top = context.server_dir.join(FOLDER);
         let removing = move || {
             let has_bucket = destination(&state).as_deref().is_some_and(is_shared);
             let is_needed = |folder: &Path| {

@@ -43,7 +43,8 @@ struct RepositorySweep<'a> {
 pub(super) async fn run(context: &VolumeOpsContext) {
     loop {
         let view = context.store.view();
-        let (schedule, seen) = (BackupSchedule::of(&view).unwrap_or_default(), view.revision());
+        let schedule = BackupSchedule::of(&view).unwrap_or_default();
+        let seen = view.revision();
         drop(view);
         let changed = async {
             let interest = Interest::Object(Key::new("configmaps", "kube-system", CONFIG_MAP));
@@ -96,14 +97,13 @@ async fn sweep(
     if repositories.is_empty() {
         return Ok(());
     }
-    let (directory, cluster) = (
-        schedule.directory.clone(),
-        folder::cluster_of(&context.store.view()),
-    );
+    let directory = schedule.directory.clone();
+    let cluster = folder::cluster_of(&context.store.view());
     let listed = tokio::task::spawn_blocking(move || folder::list(&directory)).await;
     let mut objects: Vec<Backup> = listed.step("cannot list the backups")??;
     objects.retain(|backup| backup.scheduled && backup.cluster == cluster);
-    let (own, mut servers) = (context.own(), context.servers());
+    let own = context.own();
+    let mut servers = context.servers();
     servers.retain(|server| objects.iter().any(|backup| backup.server == server.id));
     let times = objects
         .iter()

@@ -116,10 +116,8 @@ impl CompletenessCheck<'_> {
         origin: &DestinationMatcher<'_>,
         found: &mut CompletenessReport,
     ) -> Result<(), Failure> {
-        let (label, folder) = (
-            volume.label(),
-            format!("{}/volumes/{}", self.dir.display(), volume.name),
-        );
+        let label = volume.label();
+        let folder = format!("{}/volumes/{}", self.dir.display(), volume.name);
         let missing = |why: String| {
             Failure::new(
                 FailureCode::Damaged,
@@ -194,7 +192,8 @@ impl CompletenessCheck<'_> {
                         .as_deref()
                         .is_some_and(|place| origin.is_copy_of(place)))
         };
-        let (own, mut blobs) = (backups.clone(), BTreeSet::new());
+        let own = backups.clone();
+        let mut blobs = BTreeSet::new();
         let stored = tokio::task::spawn_blocking(move || own.stored())
             .await
             .step("cannot list the images")??;
@@ -292,7 +291,8 @@ mod tests {
             });
             let last = json_tree::from_value(last).expect("a backup");
             let mut backup = Backup::default();
-            (backup.server, backup.scheduled) = ("1".to_owned(), is_scheduled);
+            backup.server = "1".to_owned();
+            backup.scheduled = is_scheduled;
             let origin = DestinationMatcher {
                 dir: dir.as_ref(),
                 scheduled: Some(written_to.into()),

@@ -121,7 +121,8 @@ mod tests {
             ("a1 b1 c1 c2", "a1 b1 c2"),
             ("a1 b2 c3 d4 e5", "a1 b2 c3 d4"),
         ] {
-            let (mut queue, mut running) = (queue(waiting), Vec::new());
+            let mut queue = queue(waiting);
+            let mut running = Vec::new();
             while let Some(due) = queue.pop(&Vec::from_iter(running.iter().map(|due| (due, Duration::ZERO))))
             {
                 running.push(due);
@@ -136,7 +137,8 @@ mod tests {
             ("a1+ b1+ c1+ a1 c1", "a1+ b1+ c1 a1"),
             ("a1 a1 a1 a1 a1 a1 a1 a1", "a1 a1 a1 a1 a1 a1"),
         ] {
-            let (mut queue, mut running) = (queue(waiting), Vec::new());
+            let mut queue = queue(waiting);
+            let mut running = Vec::new();
             while let Some(due) = queue.pop(&Vec::from_iter(running.iter().map(|due| (due, LONG)))) {
                 running.push(due);
             }

@@ -123,9 +123,8 @@ mod tests {
                 .into_iter()
                 .flat_map(|usage| (0..45).map(move |at| (usage, at)))
             {
-                let (kept, at) = (kept(&times, usage, horizon), |all: &[i64], at| {
-                    all.iter().copied().rfind(|one| *one <= at)
-                });
+                let kept = kept(&times, usage, horizon);
+                let at = |all: &[i64], at| all.iter().copied().rfind(|one| *one <= at);
                 assert!(
                     (horizon..50).all(|wanted| at(&kept, wanted) == at(&times, wanted)),
                     "{times:?} {horizon}"

@@ -43,7 +43,8 @@ pub(super) async fn run(context: &VolumeOpsContext, backups: &BackupRunner) {
         };
         let mut wait = None;
         if let Some((schedule, every)) = schedule.and_then(|one| Some((one.clone(), one.verify_every?))) {
-            let (before, now) = (last.clone(), Timestamp::now());
+            let before = last.clone();
+            let now = Timestamp::now();
             let fresh = || BackupVerification {
                 directory: schedule.directory.clone(),
                 attempted: now,
@@ -99,8 +100,9 @@ async fn attempt(context: &VolumeOpsContext, backups: &BackupRunner, last: &mut 
     match result {
         Ok(backup) => {
             tracing::info!(backup, "verified the backups");
-            (last.passed, last.failure, last.round) =
-                (Some(last.attempted), None, last.round.wrapping_add(1));
+            last.passed = Some(last.attempted);
+            last.failure = None;
+            last.round = last.round.wrapping_add(1);
         }
         Err(failure) => {
             tracing::warn!(
@@ -121,7 +123,8 @@ async fn verify(
     backups: &BackupRunner,
     last: &BackupVerification,
 ) -> Result<String, Failure> {
-    let (dir, open) = (last.directory.clone(), backups.last_step().backup);
+    let dir = last.directory.clone();
+    let open = backups.last_step().backup;
     let name = open
         .ok_or_else(|| Failure::new(FailureCode::Unavailable, "this server has no backup yet"))?
         .name;
@@ -144,10 +147,8 @@ async fn verify(
     if is_shared(&last.directory) && context.store.term().is_none() {
         return Ok(backup.name);
     }
-    let (state, password) = (
-        context.state_of(view),
-        RepositoryPassword::in_state(&context.state()),
-    );
+    let state = context.state_of(view);
+    let password = RepositoryPassword::in_state(&context.state());
     let repositories = VolumeBackupDestination::new(&last.directory)
         .used_repositories()
         .await?;
@@ -161,7 +162,8 @@ async fn verify(
             .map(|file| file.bytes)
             .sum::<u64>();
     }
-    let (dir, share) = (&last.directory, share(bytes, last.round));
+    let dir = &last.directory;
+    let share = share(bytes, last.round);
     let verifier = CompletenessCheck {
         dir,
         backup: &backup,
@@ -210,10 +212,8 @@ mod tests {
             (true, false, 178, 0),
             (true, false, 9, 0),
         ] {
-            let (passed, failure) = (
-                has_passed.then(|| hour(10)),
-                has_failed.then(|| Failure::new(FailureCode::Damaged, "")),
-            );
+            let passed = has_passed.then(|| hour(10));
+            let failure = has_failed.then(|| Failure::new(FailureCode::Damaged, ""));
             let last = BackupVerification {
                 attempted: hour(10),
                 passed,

@@ -106,12 +106,16 @@ pub(super) async fn run(context: &VolumeOpsContext) {
 impl VolumeBackupScheduler<'_> {
     /// Reads all volumes, and follows their changes until a watch ends.
     async fn follow(&mut self) -> Option<()> {
-        let (store, revision) = (&self.context.store, self.context.store.revision());
+        let store = &self.context.store;
+        let revision = self.context.store.revision();
         let watch = |interest| store.watch(interest, revision).ok();
         let [volumes, claims] = [VOLUMES, CLAIMS].map(|resource| watch(Interest::Resource(resource.into())));
         let [schedule, settings] = [CONFIG_MAP, SETTINGS_NAME]
             .map(|name| watch(Interest::Object(Key::new("configmaps", "kube-system", name))));
-        let (mut volumes, mut claims, mut schedule, mut settings) = (volumes?, claims?, schedule?, settings?);
+        let mut volumes = volumes?;
+        let mut claims = claims?;
+        let mut schedule = schedule?;
+        let mut settings = settings?;
         self.on_configuration();
         loop {
             self.begin_due();
@@ -137,10 +141,12 @@ impl VolumeBackupScheduler<'_> {
                 running.cancel.cancel();
             }
             for tracked in self.volumes.values_mut() {
-                (tracked.completed, tracked.failed) = (None, None);
+                tracked.completed = None;
+                tracked.failed = None;
             }
         }
-        (self.destination, self.setting) = (destination, coverage::setting(&state));
+        self.destination = destination;
+        self.setting = coverage::setting(&state);
         let stored = state
             .list(VOLUMES, None, None)
             .map(|entry| VolumeName::new(&*entry.object.key.name));
@@ -208,7 +214,10 @@ impl VolumeBackupScheduler<'_> {
             let failures = tracked.failed.map_or(0, |(count, _)| count);
             match ending {
                 _ if cancel.is_cancelled() => {}
-                VolumeBackupOutcome::Completed => (tracked.completed, tracked.failed) = (Some(began), None),
+                VolumeBackupOutcome::Completed => {
+                    tracked.completed = Some(began);
+                    tracked.failed = None;
+                }
                 VolumeBackupOutcome::Failed => {
                     tracked.failed = Some((failures.saturating_add(1), Instant::now()))
                 }
@@ -278,10 +287,8 @@ impl VolumeBackupScheduler<'_> {
         let interval = claim
             .as_ref()
             .and_then(|_| coverage::interval_for(state, volume, &self.setting));
-        let (mistake, failure) = (
-            claim.as_ref().and_then(coverage::mistake),
-            volume.status().failure,
-        );
+        let mistake = claim.as_ref().and_then(coverage::mistake);
+        let failure = volume.status().failure;
         let has_failed = interval.is_some()
             && failure
                 .as_deref()
@@ -346,7 +353,8 @@ impl VolumeBackupScheduler<'_> {
         while let Some(due) = self.queue.pop(&Vec::from_iter(
             self.running.values().map(|one| (&one.due, one.began.elapsed())),
         )) {
-            let (state, name) = (self.context.state(), due.volume.clone());
+            let state = self.context.state();
+            let name = due.volume.clone();
             self.volumes.entry(name.clone()).or_default().is_queued = false;
             let Some((need, group)) =
                 BuiltInVolume::read(&state, &name).and_then(|volume| self.next_work(&state, &volume))
@@ -356,7 +364,8 @@ impl VolumeBackupScheduler<'_> {
             };
             let cancel = CancellationToken::new();
             let work = execute(self.context, need, group.clone(), self.destination.clone());
-            let (work, key) = (cancel.clone().run_until_cancelled_owned(work), name.clone());
+            let work = cancel.clone().run_until_cancelled_owned(work);
+            let key = name.clone();
             self.work.push(Box::pin(async move {
                 (key, work.await.unwrap_or(VolumeBackupOutcome::Other))
             }));
@@ -382,7 +391,8 @@ impl TrackedVolume {
             .replace(volume.place.clone())
             .is_some_and(|before| before != volume.place)
         {
-            (self.completed, self.failed) = (None, None);
+            self.completed = None;
+            self.failed = None;
             self.outdated = volume.status().last.map(|last| last.time);
         }
     }
@@ -413,10 +423,8 @@ async fn execute(
             {
                 return VolumeBackupOutcome::Other;
             }
-            let (volume, failure) = (
-                group.first().map(BuiltInVolume::label),
-                status::shortened(&failure.summary()),
-            );
+            let volume = group.first().map(BuiltInVolume::label);
+            let failure = status::shortened(&failure.summary());
             tracing::warn!(volume, failure, "cannot back up a volume, retrying");
             (Some(failure), VolumeBackupOutcome::Failed)
         }

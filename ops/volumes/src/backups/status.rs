@@ -51,7 +51,8 @@ async fn attempt(
         let Some(now) = now.filter(|now| now.uid == volume.uid && now.place == volume.place) else {
             return Ok(());
         };
-        let (before, after) = (now.status(), change(now.status()));
+        let before = now.status();
+        let after = change(now.status());
         if before == after {
             return Ok(());
         }

@@ -98,10 +98,8 @@ mod tests {
         let repository = VolumeBackupDestination::new(dir.path())
             .repository(&VolumeName::new("pvc-a"))
             .unwrap();
-        let (tree, id) = (
-            BackupFolder(repository.path().to_owned()),
-            hexadecimal(digest(&SHA256, b"x").as_ref()),
-        );
+        let tree = BackupFolder(repository.path().to_owned());
+        let id = hexadecimal(digest(&SHA256, b"x").as_ref());
         for path in [
             "config".to_owned(),
             format!("keys/{id}"),

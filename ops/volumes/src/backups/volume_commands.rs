@@ -75,7 +75,8 @@ pub fn back_up<'a>(
 
 /// The group, followed by the other included volumes of its pods.
 fn with_partners(state: &DecryptingView, group: &[BuiltInVolume]) -> Vec<BuiltInVolume> {
-    let (mut whole, mut setting) = (group.to_vec(), coverage::setting(state));
+    let mut whole = group.to_vec();
+    let mut setting = coverage::setting(state);
     let Some(first) = group.first() else { return whole };
     // `backup create --volumes` includes the volumes that the setting leaves out.
     if coverage::interval_for(state, first, &setting).is_none() {
@@ -344,10 +345,8 @@ async fn add_to_description(
     outcome: &VolumeCommandOutcome,
 ) {
     let ids = outcome.snapshots.iter().map(|snapshot| snapshot.id.clone());
-    let (dir, saved) = (
-        destination.to_owned(),
-        Vec::from_iter(group.iter().map(|one| one.name.clone()).zip(ids)),
-    );
+    let dir = destination.to_owned();
+    let saved = Vec::from_iter(group.iter().map(|one| one.name.clone()).zip(ids));
     let is_it = move |backup: &Backup| !backup.scheduled && backup.time == of_objects;
     let amending = move || folder::amend(&dir, is_it, |backup| backup.volumes.extend(saved));
     if let Err(failure) = tokio::task::spawn_blocking(amending)

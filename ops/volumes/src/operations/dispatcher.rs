@@ -101,7 +101,8 @@ pub(super) async fn run(environment: Arc<dyn OperationEnv>, changed: &Notify) {
 impl Dispatcher {
     /// Returns the time until the next pass, if one is needed without a change.
     async fn pass(&mut self) -> Option<Duration> {
-        let (term, objects) = (self.environment.term(), self.environment.objects());
+        let term = self.environment.term();
+        let objects = self.environment.objects();
         let all = StoredOperation::all(&*objects);
         self.remember(&all);
         let own = self.environment.id();
@@ -127,7 +128,8 @@ impl Dispatcher {
     }
 
     fn remember(&mut self, all: &[StoredOperation]) {
-        let (mut before, now) = (std::mem::take(&mut self.known), Instant::now());
+        let mut before = std::mem::take(&mut self.known);
+        let now = Instant::now();
         for operation in all {
             let revision = operation.revision();
             let fresh = || TrackedOperation {
@@ -150,7 +152,8 @@ impl Dispatcher {
 
     /// What every server does.
     fn take_part(&mut self, objects: &dyn ObjectLookup, operation: &StoredOperation, own: &str) {
-        let (environment, StoredOperation { id, record, .. }) = (self.environment.clone(), operation);
+        let environment = self.environment.clone();
+        let StoredOperation { id, record, .. } = operation;
         let offered = record.request.search().and_then(|search| search.offers.get(own));
         let has_offered =
             offered.is_some_and(|offer| offer.failure.is_none() || record.request.cluster().is_none());
@@ -174,7 +177,8 @@ impl Dispatcher {
 
     /// What the leader does, except admissions.
     fn supervise(&mut self, objects: &dyn ObjectLookup, operation: &StoredOperation, term: u64) {
-        let (environment, StoredOperation { id, record, .. }) = (self.environment.clone(), operation);
+        let environment = self.environment.clone();
+        let StoredOperation { id, record, .. } = operation;
         let unchanged = self.known[id].since.elapsed();
         if record.phase.is_running() {
             if unchanged >= SILENCE_MAX {
@@ -220,12 +224,10 @@ impl Dispatcher {
         own: &str,
     ) -> Option<ConditionalWrite> {
         let is_due = |one: &&StoredOperation| {
-            let (
-                OperationRecord {
-                    phase, is_dry_run, ..
-                },
-                kind,
-            ) = (&one.record, one.record.kind());
+            let OperationRecord {
+                phase, is_dry_run, ..
+            } = &one.record;
+            let kind = one.record.kind();
             *phase == OperationPhase::Pending
                 && self.known[&one.id]
                     .decided
@@ -237,7 +239,8 @@ impl Dispatcher {
             due.sort_by_key(|one| self.known[&one.id].decided);
             due.truncate(ADMISSIONS_MAX);
         }
-        let (environment, now) = (&self.environment, self.environment.now());
+        let environment = &self.environment;
+        let now = self.environment.now();
         let servers = if due.is_empty() {
             Vec::new()
         } else {
@@ -246,8 +249,10 @@ impl Dispatcher {
         due.into_iter().find_map(|operation| {
             let known = self.known.get_mut(&operation.id)?;
             known.decided = Some(Instant::now());
-            let (copy, unchanged) = (&format!("{:016x}", environment.random()), known.since.elapsed());
-            let (is_enabled, filters) = (environment.is_enabled(), environment.filters());
+            let copy = &format!("{:016x}", environment.random());
+            let unchanged = known.since.elapsed();
+            let is_enabled = environment.is_enabled();
+            let filters = environment.filters();
             let inputs = admission::AdmissionInputs { now, own, servers: &servers, is_enabled, operations: all, copy, unchanged, filters };
             let record = admission::next(objects, operation, &inputs)?;
             tracing::info!(id = operation.id, kind = ?record.kind(), phase = ?record.phase, note = record.message, "operation on volumes");
@@ -266,7 +271,8 @@ impl Dispatcher {
         let is_full = job != DispatchedTask::Attempt
             && self.running.iter().filter(|(other, _)| *other == job).count() >= JOBS_MAX;
         if !is_paused && !is_full && self.running.insert((job, id.to_owned())) {
-            let (id, work) = (id.to_owned(), work());
+            let id = id.to_owned();
+            let work = work();
             self.tasks.spawn(async move { (id, job, work.await) });
         }
     }
@@ -407,7 +413,8 @@ async fn dispose(
     id: String,
     due: Vec<LeftoverDataset>,
 ) -> Result<(), Failure> {
-    let (mut done, mut result) = (Vec::new(), Ok(()));
+    let mut done = Vec::new();
+    let mut result = Ok(());
     for leftover in due {
         let order = match leftover.order {
             DatasetDisposal::Retire => VolumeCommand::Retire(leftover.place.clone()),

@@ -51,13 +51,11 @@ pub(super) async fn run(
     environment: Arc<dyn OperationEnv>,
     operation: StoredOperation,
 ) -> Result<(), Failure> {
-    let (record, written) = (
-        OperationRecord {
-            beat: 1,
-            ..operation.record.clone()
-        },
-        Instant::now(),
-    );
+    let record = OperationRecord {
+        beat: 1,
+        ..operation.record.clone()
+    };
+    let written = Instant::now();
     if !environment
         .commit(vec![operation.write(record.clone(), environment.now())], None)
         .await?
@@ -67,7 +65,9 @@ pub(super) async fn run(
     let orders = Arc::new(watch::Sender::new(TransferStatus::default()));
     // The data flows while this task waits for the store.
     let transferring = AbortOnDropHandle::new(tokio::spawn({
-        let (environment, record, orders) = (environment.clone(), record.clone(), orders.clone());
+        let environment = environment.clone();
+        let record = record.clone();
+        let orders = orders.clone();
         async move { VolumeTransfer::new(&*environment, &record, &orders).run().await }
     }));
     let mut attempt = AttemptExecutor {
@@ -175,7 +175,8 @@ impl AttemptExecutor<'_> {
                 object,
             )]));
         };
-        let (own, read) = (&self.operation.record, &operation.record);
+        let own = &self.operation.record;
+        let read = &operation.record;
         if !read.phase.is_running() || read.attempt != own.attempt || read.claims != own.claims {
             return None;
         }

@@ -76,7 +76,8 @@ impl LiveOperationEnv {
     }
 
     fn transaction(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> Result<Transaction, Failure> {
-        let (now, name) = (Timestamp::now(), Arc::<str>::from("kontiki-volumes"));
+        let now = Timestamp::now();
+        let name = Arc::<str>::from("kontiki-volumes");
         let origin = WriteOrigin {
             time_us: now.as_microsecond(),
             user: name.clone(),
@@ -120,7 +121,8 @@ impl LiveOperationEnv {
 
     /// A random UUID of version 4.
     fn uid(&self) -> String {
-        let (high, low) = (self.random() & !0xf000 | 0x4000, self.random() >> 2 | 1 << 63);
+        let high = self.random() & !0xf000 | 0x4000;
+        let low = self.random() >> 2 | 1 << 63;
         let text = format!("{high:016x}{low:016x}");
         [
             &text[..8],
@@ -211,7 +213,8 @@ impl OperationEnv for LiveOperationEnv {
 
     fn create_pod(&self, pod: Value) -> EnvFuture<'_, ()> {
         Box::pin(async move {
-            let (namespace, name) = (objects::namespace(&pod), objects::name(&pod));
+            let namespace = objects::namespace(&pod);
+            let name = objects::name(&pod);
             let creating = self.context.client.create(&PODS, (namespace, "", ""), &pod);
             request(
                 format!("cannot create the pod {namespace}/{name}"),

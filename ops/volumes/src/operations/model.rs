@@ -46,18 +46,17 @@ fn run(seed: u64, bug: Option<OperationBug>) -> Run {
             OperationKind::Recover,
         ][seed as usize % 4];
         let shared = Arc::new(SharedModel::new(seed, kind, bug));
-        let (mut tasks, mut quiet) = ([const { None }; SERVERS], 0);
+        let mut tasks = [const { None }; SERVERS];
+        let mut quiet = 0;
         for tick in 0..TICKS_MAX {
             let is_up = shared.tick(tick < FAULTY_TICKS);
             for (index, task) in tasks.iter_mut().enumerate() {
                 let start = || {
-                    let (server, shared) = (
-                        Arc::new(ModelServer {
-                            index,
-                            shared: shared.clone(),
-                        }),
-                        shared.clone(),
-                    );
+                    let server = Arc::new(ModelServer {
+                        index,
+                        shared: shared.clone(),
+                    });
+                    let shared = shared.clone();
                     AbortOnDropHandle::new(tokio::spawn(async move {
                         dispatcher::run(server, &shared.changed[index]).await
                     }))

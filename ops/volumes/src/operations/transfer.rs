@@ -260,7 +260,9 @@ impl<'a> VolumeTransfer<'a> {
         of_source: &mut NodeReceiver,
         stillness: QuiesceMode,
     ) -> Result<VolumeCommandOutcome, Failure> {
-        let (mut is_holding, mut is_counted, mut is_held) = (false, false, stillness == QuiesceMode::Paused);
+        let mut is_holding = false;
+        let mut is_counted = false;
+        let mut is_held = stillness == QuiesceMode::Paused;
         loop {
             let frame = tokio::select! {
                 biased;

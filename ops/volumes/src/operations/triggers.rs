@@ -76,7 +76,8 @@ pub(super) async fn run(live: &LiveOperationEnv, stop: &CancellationToken) {
 impl OperationTriggers<'_> {
     /// Returns if a watch has ended.
     async fn follow(&mut self) {
-        let (state, mut watches) = (self.live.context.state(), Vec::new());
+        let state = self.live.context.state();
+        let mut watches = Vec::new();
         for (resource, ..) in FILTERS {
             View::list(&state, resource, None, None).for_each(|entry| self.note(&state, entry));
             let watcher = self
@@ -91,24 +92,26 @@ impl OperationTriggers<'_> {
             );
         }
         drop(state);
-        let (mut changes, mut earliest) = (futures::stream::select_all(watches), Instant::now());
+        let mut changes = futures::stream::select_all(watches);
+        let mut earliest = Instant::now();
         let mut due = Some(earliest);
         loop {
             tokio::select! {
-                batch = changes.next() => {
-                    let (Some(Ok(batch)), state) = (batch, self.live.context.state()) else { return };
-                    for change in batch {
-                        match change.kind {
-                            ChangeKind::Deleted => drop(self.watched.remove(change.key())),
-                            _ => self.note(&state, &change.entry),
+                            batch = changes.next() => {
+                                let Some(Ok(batch)) = batch else { return };
+            let state = self.live.context.state();
+                                for change in batch {
+                                    match change.kind {
+                                        ChangeKind::Deleted => drop(self.watched.remove(change.key())),
+                                        _ => self.note(&state, &change.entry),
+                                    }
+                                }
+                            }
+                            () = sleep_until(due.unwrap_or(earliest)), if due.is_some() => {
+                                self.round().await;
+                                earliest = Instant::now() + ROUND_GAP;
+                            }
                         }
-                    }
-                }
-                () = sleep_until(due.unwrap_or(earliest)), if due.is_some() => {
-                    self.round().await;
-                    earliest = Instant::now() + ROUND_GAP;
-                }
-            }
             due = (!self.watched.is_empty()).then_some(earliest);
         }
     }
@@ -158,7 +161,8 @@ impl OperationTriggers<'_> {
         key: &Key,
         operations: &mut Option<Vec<StoredOperation>>,
     ) -> Vec<Vec<ConditionalWrite>> {
-        let (objects, is_enabled) = (self.live.objects(), self.live.is_enabled());
+        let objects = self.live.objects();
+        let is_enabled = self.live.is_enabled();
         let Some(watched) = self.watched.get_mut(key) else {
             return Vec::new();
         };
@@ -207,7 +211,8 @@ impl OperationTriggers<'_> {
 
 fn regarding(objects: &dyn ObjectLookup, namespace: String, name: String) -> Option<ObjectReference> {
     let uid = objects::uid(&objects.get(CLAIMS, &namespace, &name)?).to_owned();
-    let (api_version, kind) = ("v1".to_owned(), "PersistentVolumeClaim".to_owned());
+    let api_version = "v1".to_owned();
+    let kind = "PersistentVolumeClaim".to_owned();
     Some(ObjectReference {
         api_version,
         kind,

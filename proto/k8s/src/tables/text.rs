@@ -25,7 +25,8 @@ fn leading(line: &str, columns: usize) -> &str {
 
 /// Returns the offset of the first line that does not satisfy `before`.
 fn lower_bound(body: &str, before: impl Fn(&str) -> bool) -> usize {
-    let (mut low, mut high) = (0, body.len());
+    let mut low = 0;
+    let mut high = body.len();
     while low < high {
         let middle = body.floor_char_boundary(low + (high - low) / 2);
         let start = body[low..middle].rfind('\n').map_or(low, |at| low + at + 1);

@@ -145,7 +145,8 @@ proptest! {
         steps in prop::collection::vec(step(), 1..40),
         interest in interest(),
     ) {
-        let (mut state, mut model) = (StoreState::default(), Model::new());
+        let mut state = StoreState::default();
+        let mut model = Model::new();
         for step in &steps {
             match step {
                 ModelStep::Transact { transaction, term } => transact(&mut state, &mut model, transaction, *term)?,
@@ -252,7 +253,8 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
             prop_assert_eq!(&versions(rest)[..], &all[skipped + 1..]);
         }
         for namespace in NAMESPACES.map(Arc::<str>::from) {
-            let (resource, namespace) = (resource.clone(), namespace.clone());
+            let resource = resource.clone();
+            let namespace = namespace.clone();
             let listed = versions(view.list(&resource, Some(&namespace), None));
             prop_assert_eq!(view.count(&resource, Some(&namespace)), listed.len());
             let of_node = listed
@@ -275,7 +277,8 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
             prop_assert_eq!(listed, found(&Interest::Namespace { resource, namespace }));
         }
         for (name, value) in [("node", "1"), ("node", "2"), ("phase", "1"), ("phase", "2")] {
-            let (name, value): (Arc<str>, Arc<str>) = (name.into(), value.into());
+            let name: Arc<str> = name.into();
+            let value: Arc<str> = value.into();
             let listed = versions(view.by_attribute(&resource, &name, &value));
             prop_assert_eq!(
                 listed,

@@ -38,10 +38,8 @@ fn written(state: &StoreState) -> Vec<Bytes> {
 }
 
 fn restored(like: &StoreState, records: &[Bytes]) -> Result<StoreState, MalformedMessage> {
-    let (mut restorer, (entries, changes)) = (
-        StateRestorer::new(like.feature_level()),
-        records.split_at(like.view().len()),
-    );
+    let mut restorer = StateRestorer::new(like.feature_level());
+    let (entries, changes) = records.split_at(like.view().len());
     entries.iter().try_for_each(|entry| restorer.entry(entry))?;
     changes
         .iter()
@@ -99,9 +97,8 @@ fn pod(owner: usize, number: usize, stage: usize) -> StoredObject {
     let members = |part: &str, seed: usize, count: usize| {
         String::from_iter((0..count).map(|at| format!(r#""{part}{at}":"{}","#, noise((part, seed, at), 20))))
     };
-    let (name, own) = (format!("web-{owner}-{}", noise(number, 5)), |len| {
-        noise((owner, number, len), len)
-    });
+    let name = format!("web-{owner}-{}", noise(number, 5));
+    let own = |len| noise((owner, number, len), len);
     let node = if stage > 0 {
         format!(r#""nodeName":"node-{}","#, number * 7)
     } else {
@@ -177,10 +174,8 @@ fn pods_of_a_template_share_their_bytes_and_only_the_new_format_shows_it() {
     assert!(percent(&restarted(&state)) <= 8);
 
     raise(&mut state);
-    let (size, again) = (
-        |records: &[Bytes]| records.iter().map(Bytes::len).sum::<usize>(),
-        restarted(&state),
-    );
+    let size = |records: &[Bytes]| records.iter().map(Bytes::len).sum::<usize>();
+    let again = restarted(&state);
     assert!(
         6 * size(&written(&state)) < size(&whole),
         "{} of {}",
@@ -396,13 +391,15 @@ proptest! {
         splices in prop::collection::vec((any::<usize>(), 0_usize..60, "[ab\",]{0,60}", any::<[usize; 2]>()), 1..12),
         first in "[ab\",]{700,900}",
     ) {
-        let (mut state, mut text) = (raised(), first.into_bytes());
+        let mut state = raised();
+        let mut text = first.into_bytes();
         for (number, (at, removed, inserted, range)) in splices.into_iter().enumerate() {
             let at = at % (text.len() + 1);
             text.splice(at..text.len().min(at + removed), inserted.into_bytes());
             let put = object(&(number % 2).to_string(), "o", text.clone());
             run(&mut state, WriteOperation::Put(put.clone()));
-            let (stored, [one, other]) = (state.view().entry(&put.key).unwrap(), range.map(|at| at % (text.len() + 1)));
+            let stored = state.view().entry(&put.key).unwrap();
+            let [one, other] = range.map(|at| at % (text.len() + 1));
             let range = one.min(other)..one.max(other);
             prop_assert_eq!(&*stored.object.bytes.read_part(range.clone()), &text[range]);
             prop_assert_eq!(&**stored, &Entry::new(put, stored.revision, stored.created));

@@ -103,7 +103,9 @@ fn check(name: &str, command: &Command) {
 
 /// A command is written and read without its message exactly as with it.
 pub fn check_direct(command: &Command, reader: &mut TransactionDecoder) {
-    let (message, mut direct, mut generated) = (wire::command(command), Vec::new(), Vec::new());
+    let message = wire::command(command);
+    let mut direct = Vec::new();
+    let mut generated = Vec::new();
     FieldWriter::after(&mut direct).command(3, command);
     FieldWriter::after(&mut generated).generated(3, &message);
     assert_eq!(direct, generated);
@@ -146,7 +148,9 @@ fn a_transaction_with_everything() {
 
 #[test]
 fn a_transaction_with_its_origin() {
-    let (user, client, request) = ("ann".into(), "kubectl".into(), "patch scale".into());
+    let user = "ann".into();
+    let client = "kubectl".into();
+    let request = "patch scale".into();
     let origin = Some(
         mvcc::WriteOrigin {
             time_us: 1_700_000_000_000_001,
@@ -217,7 +221,8 @@ fn fields_are_written_as_the_generated_code_writes_them() {
             ..mvcc::WriteOrigin::default()
         };
         let operations = vec![WriteOperation::Put(object.clone())];
-        let (fence, shared) = (Some(Term(revision.cast_unsigned())), Some(origin.clone().into()));
+        let fence = Some(Term(revision.cast_unsigned()));
+        let shared = Some(origin.clone().into());
         let transaction = Transaction {
             operations,
             fence,
@@ -260,7 +265,9 @@ fn a_changed_message_is_read_as_the_generated_code_reads_it_or_not_at_all() {
         origin,
         ..everything()
     })));
-    let (valid, mut reader, mut understood) = (valid.encode_to_vec(), TransactionDecoder::default(), 0);
+    let valid = valid.encode_to_vec();
+    let mut reader = TransactionDecoder::default();
+    let mut understood = 0;
     for at in 0..valid.len() {
         let replaced = (0..=255).map(|byte| [&valid[..at], &[byte], &valid[at + 1..]].concat());
         for changed in replaced.chain([valid[..at].to_vec(), [&valid[..], &valid[at..]].concat()]) {

@@ -214,7 +214,8 @@ impl DeletionsDraft {
                 (Arc::new(create(&data_path(folder, 0))?), table)
             }
         };
-        let (unfinished, compressed) = (BTreeMap::new(), Vec::new());
+        let unfinished = BTreeMap::new();
+        let compressed = Vec::new();
         Ok(Self {
             folder: folder.to_owned(),
             data,
@@ -305,7 +306,8 @@ impl DeletionsDraft {
         if blocks.iter().map(|block| u64::from(block.length)).sum::<u64>() == self.table.length {
             return Ok(());
         }
-        (self.table.number, self.table.length) = (self.table.number + 1, 0);
+        self.table.number = self.table.number + 1;
+        self.table.length = 0;
         let mut data = create(&data_path(&self.folder, self.table.number))?;
         for block in blocks {
             data.write_all(&stored(&self.data, block)?)?;
@@ -334,10 +336,8 @@ impl DeletionsDraft {
         let mut count = Vec::new();
         encode_varint(names.len() as u64, &mut count);
         let bytes = compress(&[count, distances, records].concat(), &mut self.compressed);
-        let (offset, length) = (
-            self.table.length,
-            u32::try_from(bytes.len()).expect("a block is small"),
-        );
+        let offset = self.table.length;
+        let length = u32::try_from(bytes.len()).expect("a block is small");
         self.data.write_all_at(bytes, offset)?;
         self.table.length += u64::from(length);
         names.sort_unstable();

@@ -121,7 +121,8 @@ impl UnwrittenChanges {
             cost,
         } in changes
         {
-            let (record, key) = (HistoryRecord::of(&change, time_us), change.key());
+            let record = HistoryRecord::of(&change, time_us);
+            let key = change.key();
             let before = transactions.before(&record);
             if is_needed(&record, now) {
                 let group = shares::group(&key.resource, &key.namespace, &key.name);
@@ -148,7 +149,8 @@ impl ShareItem for UnwrittenChange {
 impl TransactionTracker {
     fn before(&mut self, record: &HistoryRecord) -> Revision {
         if record.revision > self.visible {
-            (self.before, self.visible) = (Revision(record.revision.0 - 1), record.visible);
+            self.before = Revision(record.revision.0 - 1);
+            self.visible = record.visible;
         }
         self.before
     }

@@ -141,8 +141,11 @@ impl DeletionTable {
         if fields.number::<u64>()? != FORMAT {
             return Err(damaged("the table has an unknown format"));
         }
-        let (number, length, from) = (fields.number()?, fields.number()?, Revision(fields.number()?));
-        let (until, mut blocks) = (fields.mark()?, DeletionShares::default());
+        let number = fields.number()?;
+        let length = fields.number()?;
+        let from = Revision(fields.number()?);
+        let until = fields.mark()?;
+        let mut blocks = DeletionShares::default();
         while !fields.0.is_empty() {
             let group = (fields.text()?, fields.text()?);
             let lost = Some(fields.mark()?).filter(|lost| lost.revision > Revision::ZERO);
@@ -187,7 +190,10 @@ impl TableCursor<'_> {
     }
 
     fn block(&mut self) -> io::Result<DeletionBlock> {
-        let (offset, length, checksum, last) = (self.number()?, self.number()?, self.number()?, self.mark()?);
+        let offset = self.number()?;
+        let length = self.number()?;
+        let checksum = self.number()?;
+        let last = self.mark()?;
         let names = (0..self.number::<usize>()?)
             .map(|_| self.number::<u16>())
             .collect::<io::Result<_>>()?;

@@ -46,7 +46,8 @@ impl Rig {
 
     /// Creates and deletes large objects in the namespace `eve`, until the present state has left the generations.
     fn flood(&mut self) {
-        let (present, content) = (self.machine.state().revision(), noise(1, 200 << 10));
+        let present = self.machine.state().revision();
+        let content = noise(1, 200 << 10);
         for round in 0.. {
             assert!(round < 100, "the history does not move");
             for name in ["x", "y", "z"] {
@@ -64,7 +65,8 @@ impl Rig {
 
     /// The objects of a scope just before the transaction that has deleted an object, by their contents.
     fn before_deletion(&self, key: &Key, scope: HistoryScope<'_>) -> Option<Vec<String>> {
-        let (mut reader, mut last) = (self.undeleting(), None);
+        let mut reader = self.undeleting();
+        let mut last = None;
         reader
             .changes_of(key, &mut |record| Ok((last = Some(record.clone()), false).1))
             .unwrap();
@@ -231,18 +233,20 @@ fn damaged_deletions_and_those_before_a_gap_are_given_up() {
 fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
     const RESOURCES: [&str; 2] = ["configmaps", "persistentvolumeclaims"];
     const NAMESPACES: [&str; 3] = ["ann", "bob", "eve"];
-    let (mut exact, mut refused) = (0, 0);
+    let mut exact = 0;
+    let mut refused = 0;
     for seed in 0..3 {
-        let (mut rig, random) = (Rig::new(SMALL), Env::seeded(seed).random);
+        let mut rig = Rig::new(SMALL);
+        let random = Env::seeded(seed).random;
         let pick = |count: usize| random.next() as usize % count;
-        let (large, mut deleted) = (noise(seed, 60 << 10), Vec::new());
+        let large = noise(seed, 60 << 10);
+        let mut deleted = Vec::new();
         for round in 0..300 {
-            let (namespace, count) = (NAMESPACES[pick(3)], 1 + pick(3));
+            let namespace = NAMESPACES[pick(3)];
+            let count = 1 + pick(3);
             let names = (0..count).map(|_| Key::new(RESOURCES[pick(2)], namespace, pick(4).to_string()));
-            let (keys, before) = (
-                std::collections::BTreeSet::from_iter(names),
-                rig.machine.state().revision(),
-            );
+            let keys = std::collections::BTreeSet::from_iter(names);
+            let before = rig.machine.state().revision();
             let mut operations = Vec::new();
             for key in keys {
                 if rig.machine.state().view().entry(&key).is_some() && pick(3) == 0 {

@@ -75,7 +75,8 @@ fn file(dir: &TempDir, number: u64) -> File {
 #[test]
 fn an_incomplete_frame_does_not_affect_others() {
     let dir = written(5);
-    let (each, end) = (frame::bytes(&append(0)), opened(&dir).active.offset());
+    let each = frame::bytes(&append(0));
+    let end = opened(&dir).active.offset();
     file(&dir, 0)
         .write_all_at(&[0; 8], (end - each + 100) as u64)
         .expect("writable");
@@ -191,7 +192,8 @@ fn large_segments_are_reused_while_the_load_lasts() {
 #[test]
 fn a_crash_between_two_files_loses_nothing() {
     let dir = written(30);
-    let (kept, before) = (found(&dir), segments(&dir));
+    let kept = found(&dir);
+    let before = segments(&dir);
     // A file that sled does not list yet.
     let next = before.last().expect("several") + 1;
     drop(LogSegment::create(&raft(&dir), next, SMALL, None).expect("writable"));

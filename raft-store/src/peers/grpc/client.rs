@@ -61,7 +61,9 @@ impl PeerTransport for GrpcTransport {
         address: &str,
         request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerReply, TransportError>> {
-        let (tls, connections, address) = (self.tls.clone(), self.connections.clone(), address.to_owned());
+        let tls = self.tls.clone();
+        let connections = self.connections.clone();
+        let address = address.to_owned();
         let foreign_servers = self.foreign_servers.clone();
         async move {
             let key = (to, address);
@@ -163,7 +165,8 @@ async fn connected(tls: TlsConnector, member: MemberId, address: &str) -> Result
         .initial_connection_window_size(Some(4 << 20));
     let to = address.to_owned();
     let connector = tower::service_fn(move |_| {
-        let (tls, to) = (tls.clone(), to.clone());
+        let tls = tls.clone();
+        let to = to.clone();
         async move {
             let tcp = TcpStream::connect(&to).await?;
             tcp.set_nodelay(true)?;

@@ -66,7 +66,8 @@ pub fn serve(
     Box::pin(async move {
         // The connections run beside the engine, and end if this future is dropped.
         let stop = stop.child_token();
-        let (_ending, runtime) = (stop.clone().drop_guard(), store.runtime().clone());
+        let _ending = stop.clone().drop_guard();
+        let runtime = store.runtime().clone();
         match runtime
             .spawn(serve_here(
                 PeerService {
@@ -135,7 +136,9 @@ async fn accept(
         let Some(connection) = connections.admit(from.ip()) else {
             continue;
         };
-        let (tls, opened, warned) = (tls.clone(), opened.clone(), warned.clone());
+        let tls = tls.clone();
+        let opened = opened.clone();
+        let warned = warned.clone();
         tokio::spawn(async move {
             match open(&tls, TrackedStream::new(tcp, &connection), &connection, from.ip()).await {
                 // Sending fails if the server is stopping.

@@ -409,7 +409,8 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
 
 #[tokio::test]
 async fn a_certificate_of_another_authority_is_refused() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let ours = Authority::new();
+    let theirs = Authority::new();
     let member = start(&ours, 1, BootstrapMode::NewCluster).await;
     let call = |way: GrpcTransport| {
         let address = member.address.clone();
@@ -503,10 +504,8 @@ async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_por
     assert!(first.is_err_and(|error| error.is_panic()));
     drop(silent);
     let second = attempt();
-    let (newcomer, way) = (
-        start(&authority, 2, BootstrapMode::Join).await,
-        GrpcTransport::new(authority.client(&authority)),
-    );
+    let newcomer = start(&authority, 2, BootstrapMode::Join).await;
+    let way = GrpcTransport::new(authority.client(&authority));
     let reply = way
         .call(MemberId(1), &address, admission(2, &newcomer.address))
         .await;

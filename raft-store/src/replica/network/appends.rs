@@ -41,11 +41,9 @@ pub(super) fn replies<'a>(
     requests: BoxStream<'static, EngineAppend>,
     option: RPCOption,
 ) -> BoxStream<'a, EngineAppendResult> {
-    let (requests, wake, timer) = (
-        requests.fuse(),
-        pace.wake_of(member),
-        Box::pin(tokio::time::sleep(REST)),
-    );
+    let requests = requests.fuse();
+    let wake = pace.wake_of(member);
+    let timer = Box::pin(tokio::time::sleep(REST));
     let appends = AppendSender {
         client,
         requests,
@@ -94,11 +92,10 @@ impl AppendSender<'_> {
 
     /// Returns the reply, and whether the member has accepted the whole request.
     async fn send(&mut self, request: EngineAppend) -> (EngineAppendResult, bool) {
-        let (last, newest) = (
-            request.last_log_id(),
-            request.entries.last().map(|entry| entry.log_id),
-        );
-        let (began, is_behind) = (Instant::now(), newest < request.leader_commit);
+        let last = request.last_log_id();
+        let newest = request.entries.last().map(|entry| entry.log_id);
+        let began = Instant::now();
+        let is_behind = newest < request.leader_commit;
         let response = match self.client.append_entries(request, self.option.clone()).await {
             Ok(response) => response,
             Err(error) => return (Err(error), false),

@@ -39,7 +39,8 @@ impl Mpsc for BoundedQueue {
 
     fn channel<T: Send>(capacity: usize) -> (QueueSender<T>, QueueReceiver<T>) {
         assert!(capacity > 0, "a queue has room for a message");
-        let (messages, sending) = (VecDeque::new(), Vec::new());
+        let messages = VecDeque::new();
+        let sending = Vec::new();
         let state = QueueState {
             messages,
             capacity,

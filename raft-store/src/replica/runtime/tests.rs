@@ -38,9 +38,12 @@ impl Task {
 }
 
 fn queue_results<Q: Mpsc>(seed: u64) -> Vec<String> {
-    let (random, task) = (Env::seeded(seed).random, Arc::<Task>::default());
+    let random = Env::seeded(seed).random;
+    let task = Arc::<Task>::default();
     let (sender, receiver) = Q::channel::<u64>(3);
-    let (weak, mut senders, mut receiver) = (sender.downgrade(), vec![sender], Some(receiver));
+    let weak = sender.downgrade();
+    let mut senders = vec![sender];
+    let mut receiver = Some(receiver);
     let call = |number| match random.next() % 24 {
         0..8 => format!(
             "{:?}",
@@ -62,12 +65,15 @@ fn queue_results<Q: Mpsc>(seed: u64) -> Vec<String> {
 }
 
 fn watch_results<W: Watch>(seed: u64) -> Vec<String> {
-    let (random, task) = (Env::seeded(seed).random, Arc::<Task>::default());
+    let random = Env::seeded(seed).random;
+    let task = Arc::<Task>::default();
     let (sender, receiver) = W::channel(0_u64);
-    let (mut senders, mut receivers) = (vec![sender], vec![receiver]);
+    let mut senders = vec![sender];
+    let mut receivers = vec![receiver];
     let call = |number| {
         receivers.reverse();
-        let (sender, receiver) = (senders.last(), receivers.last_mut());
+        let sender = senders.last();
+        let receiver = receivers.last_mut();
         match random.next() % 20 {
             0..3 => format!("{:?}", sender.map(|sender| sender.send(number).is_ok())),
             3..5 => format!("{:?}", sender.map(|sender| sender.send_if_different(number / 8))),

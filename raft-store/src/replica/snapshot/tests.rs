@@ -45,7 +45,8 @@ fn accepted(file: &[u8]) -> [bool; 2] {
 }
 
 fn correct_checksum(file: &mut [u8], form: HashForm) {
-    let ((body, end), mut checksum) = (file.split_at_mut(file.len() - CHECKSUM), Checksum::new(form));
+    let (body, end) = file.split_at_mut(file.len() - CHECKSUM);
+    let mut checksum = Checksum::new(form);
     checksum.update(body);
     end.copy_from_slice(&checksum.value());
 }
@@ -53,7 +54,8 @@ fn correct_checksum(file: &mut [u8], form: HashForm) {
 #[test]
 fn the_feature_level_decides_the_format() {
     for (level, format, copies) in [(0, 1, 3), (1, 2, 3), (3, 2, 3), (4, 2, 1)] {
-        let (state, file) = (state(level), file(&state(level)));
+        let file = file(&state(level));
+        let state = state(level);
         assert_eq!((file[HEAD - 1], file.len() / 520), (format, copies), "{level}");
         assert_eq!(again(&file).unwrap(), file);
         let read = SnapshotBytes::Memory(file.into()).load().unwrap().state;
@@ -92,7 +94,8 @@ fn the_state_hash_finds_wrong_edits_under_a_correct_checksum() {
 #[test]
 fn a_form_of_the_hash_needs_its_feature_level() {
     let head = [&MAGIC[..], &[FORMAT_LEVELED]].concat();
-    let (old, new) = (Some(HashForm::Sha256), Some(HashForm::Xxh3));
+    let old = Some(HashForm::Sha256);
+    let new = Some(HashForm::Xxh3);
     for (feature_level, hash_form, form) in
         [(3, 0, old), (3, 2, None), (4, 0, old), (4, 2, new), (4, 3, None)]
     {
@@ -112,15 +115,14 @@ fn a_form_of_the_hash_needs_its_feature_level() {
 
 #[test]
 fn an_archive_ends_where_the_level_is_raised_and_is_not_taken_for_another_history() {
-    let (mut state, other) = (
-        state(3),
-        state(FEATURE_LEVEL_MAX)
-            .view_at(Revision(2))
-            .unwrap()
-            .hash()
-            .to_string(),
-    );
-    let (revision, hash) = (state.revision(), state.hash());
+    let other = state(FEATURE_LEVEL_MAX)
+        .view_at(Revision(2))
+        .unwrap()
+        .hash()
+        .to_string();
+    let mut state = state(3);
+    let revision = state.revision();
+    let hash = state.hash();
     assert!(FrozenState(state.clone()).contradicts(revision, &other));
     assert!(FrozenState(state.clone()).contradicts(Revision(2), &hash.to_string()));
     apply(

@@ -46,10 +46,8 @@ enum SnapshotSection {
 impl Default for SnapshotVerifier {
     fn default() -> Self {
         let (pending, head, header, entries, changes) = Default::default();
-        let (hash, state_hash) = (
-            Checksum::new(HashForm::Sha256),
-            StateHasher::new(HashForm::Sha256),
-        );
+        let hash = Checksum::new(HashForm::Sha256);
+        let state_hash = StateHasher::new(HashForm::Sha256);
         Self {
             pending,
             next: SnapshotSection::Magic,

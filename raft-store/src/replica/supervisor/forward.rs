@@ -88,7 +88,8 @@ impl ForwardTask {
             let permit = under_way.clone().acquire_owned().await.expect("never closed");
             let batch = self.fill(first);
             let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-            let (replica, sender) = (replica.clone(), self.sender);
+            let replica = replica.clone();
+            let sender = self.sender;
             tokio::spawn(async move {
                 send(&replica, batch, sender, sequence).await;
                 drop(permit);

@@ -126,7 +126,8 @@ impl ProposalSubmitter {
         patience: Duration,
     ) -> WriteReceiver {
         let (answer, written) = oneshot::channel();
-        let (command, began) = (Arc::new(command), Instant::now());
+        let command = Arc::new(command);
+        let began = Instant::now();
         // The queue is never full, so it can only be closed.
         if let Err(unsent) = self.queue.try_send(Submission {
             command,
@@ -150,7 +151,8 @@ impl ProposalBatcher {
     /// Writes proposals until the queue is closed.
     pub(super) async fn run(mut self, replica: Replica) {
         let replica = Arc::new(replica);
-        let (mut busy_at, mut before) = (Instant::now(), 0);
+        let mut busy_at = Instant::now();
+        let mut before = 0;
         while let Some(first) = self.next().await {
             let is_patient = !first.patience.is_zero() && first.began >= busy_at + QUIET;
             let mut batch = vec![first];
@@ -164,7 +166,8 @@ impl ProposalBatcher {
                 .min(self.waiting.waiting());
             batch.reserve_exact(more);
             batch.extend((0..more).map_while(|_| self.waiting.try_recv().ok()));
-            (busy_at, before) = (Instant::now(), batch.len());
+            busy_at = Instant::now();
+            before = batch.len();
             if replica.leads().is_some() {
                 self.write(&replica, batch, busy_at + COMMIT_WAIT_MAX);
             } else {

@@ -17,7 +17,8 @@ fn certificates(test: &str) -> TemporaryFolder {
         TemporaryFolder(std::env::temp_dir().join(format!("kontiki-flags-{test}-{}", std::process::id())));
     std::fs::create_dir_all(&dir.0).expect("a folder");
     let authority = CertificateAuthority::create("test", jiff::Timestamp::now()).expect("an authority");
-    let (certificate, key) = (authority.issued().certificate_pem(), authority.issued().key_pem());
+    let certificate = authority.issued().certificate_pem();
+    let key = authority.issued().key_pem();
     for (name, text) in [
         ("apiserver.crt", &certificate),
         ("apiserver.key", &key),

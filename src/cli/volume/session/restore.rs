@@ -80,16 +80,15 @@ impl VolumeSession<'_> {
         let open = claims.iter().filter(|claim| needs_operation(claim));
         let by_name = BTreeMap::from_iter(open.map(|claim| (claim.name.clone(), claim)));
         let group = |claim: &&&RestoredClaim| [std::slice::from_ref(&claim.name), &claim.partners].concat();
-        let (names, earlier) = (
-            by_name.keys().cloned().collect(),
-            Vec::from_iter(by_name.values().map(group)),
-        );
+        let names = by_name.keys().cloned().collect();
+        let earlier = Vec::from_iter(by_name.values().map(group));
         let mut records = self
             .grouped(request, [(request.namespace.clone(), names)].into(), &earlier)
             .await?;
         for claim in records.iter_mut().flat_map(|record| &mut record.claims) {
             let RestoredClaim { volume, then, .. } = by_name[&claim.name];
-            (claim.source, claim.then) = (volume.clone().unwrap_or_default(), then.clone());
+            claim.source = volume.clone().unwrap_or_default();
+            claim.then = then.clone();
         }
         Ok(records)
     }

@@ -14,10 +14,8 @@ pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresour
 
 /// A definition, and an object for it.
 pub(super) fn definitions(numbers: &mut SplitMix64) {
-    let (bytes, group) = (
-        size(numbers) / 2,
-        format!("g{}.example.com", numbers.below(usize::MAX)),
-    );
+    let bytes = size(numbers) / 2;
+    let group = format!("g{}.example.com", numbers.below(usize::MAX));
     let (item, value) = item(numbers, bytes);
     let list = json!({"type": "array", "maxItems": 2, "items": item});
     let list = if numbers.below(4) == 0 {
@@ -86,7 +84,8 @@ fn served(group: &str, body: &Tree) -> Option<(GrownObject, GrownObject)> {
 
 /// The schema of a list of texts that patterns or rules examine, the JSON of such a list, and no columns.
 fn texts(numbers: &mut SplitMix64) -> (Tree, String, Tree) {
-    let (sources, text) = (patterns::sources(numbers), patterns::text(numbers));
+    let sources = patterns::sources(numbers);
+    let text = patterns::text(numbers);
     let count = *pick(numbers, &[1, 1, 20]);
     let mut item = json!({"type": "string", "maxLength": text.len() / count + 1});
     if numbers.below(2) == 0 {
@@ -213,10 +212,8 @@ fn item(numbers: &mut SplitMix64, bytes: usize) -> (Tree, String) {
             (schema, nested("{\"a\":", "1", "}", levels))
         }
         8 => {
-            let (levels, list) = (
-                depth(numbers).min(110) / 2,
-                json!({"type": "array", "items": {"type": "string"}}),
-            );
+            let levels = depth(numbers).min(110) / 2;
+            let list = json!({"type": "array", "items": {"type": "string"}});
             let schema = (0..levels).fold(list, |inner, _| object(json!({"a": inner})));
             (
                 schema,

@@ -40,7 +40,8 @@ pub(super) fn nested(open: &str, inner: &str, close: &str, levels: usize) -> Str
 
 /// YAML in which each anchor uses the one before: many times, below many levels, as a key, or merged into a map.
 pub(super) fn aliases(numbers: &mut SplitMix64) -> Vec<u8> {
-    let (bytes, anchors) = (size(numbers), 1 + numbers.below(40));
+    let bytes = size(numbers);
+    let anchors = 1 + numbers.below(40);
     let first = [
         format!("\"{}\"", "x".repeat(bytes / 2)),
         "{a: {b: c}}".to_owned(),
@@ -48,7 +49,8 @@ pub(super) fn aliases(numbers: &mut SplitMix64) -> Vec<u8> {
     ];
     let mut text = format!("a0: &a0 {}\n", pick(numbers, &first));
     for number in 1..=anchors {
-        let (alias, share) = (format!("*a{} ", number - 1), bytes / 2 / anchors);
+        let alias = format!("*a{} ", number - 1);
+        let share = bytes / 2 / anchors;
         let value = match numbers.below(6) {
             0 => format!("[{alias},{alias}]"),
             1 => format!("[{}]", format!("{alias},").repeat(share / 6)),

@@ -64,7 +64,8 @@ pub(super) fn expression(numbers: &mut SplitMix64, variable: &str) -> String {
     let long = format!("'{}'", "x".repeat(size(numbers).min(50_000)));
     let first = *pick(numbers, &[variable, variable, "1", "'ab'", "[]", &long]);
     let steps = [*pick(numbers, &STEPS), *pick(numbers, &STEPS)];
-    let (kinds, count_max) = (1 + numbers.below(2), *pick(numbers, &[8, 24, 60]));
+    let kinds = 1 + numbers.below(2);
+    let count_max = *pick(numbers, &[8, 24, 60]);
     let repeated: String = (0..=numbers.below(count_max))
         .map(|_| steps[numbers.below(kinds)])
         .collect();

@@ -38,13 +38,12 @@ pub(super) fn histories(numbers: &mut SplitMix64) {
                     .iter()
                     .any(|end| place.strip_prefix("/metadata") == Some(end)))
     });
-    let (place, bytes) = (pick(numbers, &all), size(numbers));
+    let place = pick(numbers, &all);
+    let bytes = size(numbers);
     let most = (*FILL * FILLS_MAX / bytes).min(*FILL / FILL_PER_VERSION);
     let versions = *pick(numbers, &[1, 3, most / 4 + 1, most]);
-    let (step, period) = (
-        *pick(numbers, &[1, bytes / 4, bytes / 4]),
-        *pick(numbers, &[2, usize::MAX, usize::MAX]),
-    );
+    let step = *pick(numbers, &[1, bytes / 4, bytes / 4]);
+    let period = *pick(numbers, &[2, usize::MAX, usize::MAX]);
     // An object without managedFields can be twice as large.
     if numbers.below(2) == 0 {
         base["metadata"]["managedFields"] = json!([{}]);

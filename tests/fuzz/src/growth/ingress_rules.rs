@@ -123,10 +123,8 @@ fn list(
     mut item: impl FnMut(&mut SplitMix64, usize) -> Value,
 ) -> Vec<Value> {
     let any = numbers.below(most + 1);
-    let (length, distinct) = (
-        pick(numbers, &[0, 1, 2, any, most]).min(most),
-        pick(numbers, &[1, 3, usize::MAX]),
-    );
+    let length = pick(numbers, &[0, 1, 2, any, most]).min(most);
+    let distinct = pick(numbers, &[1, 3, usize::MAX]);
     (0..length).map(|at| item(numbers, at % distinct)).collect()
 }
 
@@ -174,7 +172,8 @@ fn annotations(numbers: &mut SplitMix64) -> Value {
         ",",
         "a\r\nb",
     ];
-    let (mut annotations, rarity) = (json!({}), pick(numbers, &[2, 6, 100]));
+    let mut annotations = json!({});
+    let rarity = pick(numbers, &[2, 6, 100]);
     for (name, valid) in all.split_whitespace().filter_map(|pair| pair.split_once('=')) {
         if numbers.below(rarity) == 0 {
             let value = if numbers.below(4) == 0 {
@@ -189,7 +188,8 @@ fn annotations(numbers: &mut SplitMix64) -> Value {
 }
 
 fn gateway(numbers: &mut SplitMix64) -> Value {
-    let (protocol, ports) = (pick(numbers, &["HTTP", "HTTPS"]), pick(numbers, &[1, 64]));
+    let protocol = pick(numbers, &["HTTP", "HTTPS"]);
+    let ports = pick(numbers, &[1, 64]);
     let listener = |at: usize| {
         let secret = json!({"group": "", "kind": "Secret", "name": format!("s{}", numbers.below(2))});
         let from = pick(numbers, &["All", "All", "Same", "Selector"]);

@@ -58,7 +58,8 @@ fn any_place(base: &Tree, numbers: &mut SplitMix64) -> (String, Tree) {
         pick(numbers, &all).clone()
     };
     let member = pick(numbers, &[json!(1), json!(""), json!([]), json!({"name": 1})]).clone();
-    let (bytes, member_bytes) = (size(numbers), member.to_string().len() + 1);
+    let bytes = size(numbers);
+    let member_bytes = member.to_string().len() + 1;
     let value = match base.pointer(&place) {
         Some(Tree::Array(_)) => std::iter::repeat_n(member, bytes / member_bytes).collect(),
         _ => (0..bytes / (member_bytes + 8))

@@ -24,7 +24,8 @@ pub(super) struct GrownObject {
 
 impl GrownObject {
     pub(super) fn new(collection: &str, name: &str) -> Self {
-        let (collection, path) = (collection.to_owned(), format!("{collection}/{name}"));
+        let path = format!("{collection}/{name}");
+        let collection = collection.to_owned();
         Self {
             collection,
             path,
@@ -93,7 +94,8 @@ impl GrownObject {
         let stored = decode::json(&body).expect("an accepted object can be decoded").0;
         let text = |name: &str| stored["metadata"][name].as_str().expect("a stored object");
         let revision = text("resourceVersion").parse().expect("a revision");
-        (self.path, self.stored_bytes) = (format!("{}/{}", self.collection, text("name")), body.len());
+        self.path = format!("{}/{}", self.collection, text("name"));
+        self.stored_bytes = body.len();
         if self.revisions.last() != Some(&revision) {
             self.revisions.push(revision);
             *HISTORY_BYTES

@@ -25,7 +25,8 @@ const ALPHABETS: [&str; 5] = ["a", "ab", "aaab", "aaab", "aaé"];
 
 /// One pattern, or many that differ in their end, so that no two share a result.
 pub(super) fn sources(numbers: &mut SplitMix64) -> Vec<String> {
-    let (bytes, patterns) = (size(numbers).min(60_000), *pick(numbers, &[1, 1, 20, 200]));
+    let bytes = size(numbers).min(60_000);
+    let patterns = *pick(numbers, &[1, 1, 20, 200]);
     let count = pick(numbers, &["20", "100", "1000"]);
     let piece = pick(numbers, &PIECES);
     let most = if piece.contains('#') {
@@ -36,7 +37,8 @@ pub(super) fn sources(numbers: &mut SplitMix64) -> Vec<String> {
     let body = piece
         .replace('#', count)
         .repeat(*pick(numbers, &[1, 1 + most / 8, most, most]));
-    let (head, has_end) = (pick(numbers, &["", ".*"]), patterns > 1 || numbers.below(2) == 0);
+    let head = pick(numbers, &["", ".*"]);
+    let has_end = patterns > 1 || numbers.below(2) == 0;
     println!("{patterns} patterns of {} bytes: {head}{body:.60}", body.len());
     let end = |number| {
         if has_end {

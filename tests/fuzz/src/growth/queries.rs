@@ -69,13 +69,11 @@ pub(super) fn dns(numbers: &mut SplitMix64) {
             ready: true,
             ports: ports.clone(),
         };
-        let (mut zone, id) = (
-            DnsZone::new("cluster.local"),
-            ServiceId {
-                namespace: "ns".into(),
-                name: "web".into(),
-            },
-        );
+        let mut zone = DnsZone::new("cluster.local");
+        let id = ServiceId {
+            namespace: "ns".into(),
+            name: "web".into(),
+        };
         zone.set_service(
             &id,
             Some(ServiceRecords {
@@ -105,7 +103,8 @@ fn query(numbers: &mut SplitMix64, bytes: usize) -> Vec<u8> {
             &long,
         ],
     );
-    let (section, pointing) = (numbers.below(4), numbers.below(3));
+    let section = numbers.below(4);
+    let pointing = numbers.below(3);
     let more = *pick(numbers, &[0, bytes / 13]) as u16;
     let mut counts = [1, 0, 0, 0];
     counts[section] += *pick(numbers, &[more, more, u16::MAX - 1]);

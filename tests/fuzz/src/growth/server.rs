@@ -155,10 +155,12 @@ pub(super) fn request(
 
 /// Waits until a stored object has taken effect. The pauses double, so that a long wait costs few requests.
 pub(super) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let (mut pause, mut waited) = (Duration::from_millis(2), Duration::ZERO);
+    let mut pause = Duration::from_millis(2);
+    let mut waited = Duration::ZERO;
     while !holds() {
         assert!(waited < PATIENCE, "timed out: {what}");
         std::thread::sleep(pause);
-        (pause, waited) = ((pause * 2).min(Duration::from_millis(500)), waited + pause);
+        waited += pause;
+        pause = (pause * 2).min(Duration::from_millis(500));
     }
 }

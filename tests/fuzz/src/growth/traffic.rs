@@ -59,8 +59,11 @@ pub(super) fn traffic(numbers: &mut SplitMix64) {
     } else {
         (INGRESSES, CLUSTER.ingress_port)
     };
-    let (body, path) = (object.to_string(), format!("{collection}/{name}"));
-    let (server, stored_bytes, mut is_served) = (&CLUSTER.server, body.len(), false);
+    let body = object.to_string();
+    let path = format!("{collection}/{name}");
+    let server = &CLUSTER.server;
+    let stored_bytes = body.len();
+    let mut is_served = false;
     println!("{stored_bytes} bytes: {body:.600}");
     within(stored_bytes, || {
         if server.unmeasured("POST", collection, [JSON; 2], body.into()).0 == 201 {
@@ -119,10 +122,8 @@ pub fn many_groups() {
 
 impl Input {
     fn of(numbers: &mut SplitMix64) -> Self {
-        let (name, sources) = (
-            format!("t{}", numbers.below(usize::MAX)),
-            patterns::sources(numbers),
-        );
+        let name = format!("t{}", numbers.below(usize::MAX));
+        let sources = patterns::sources(numbers);
         let is_route = numbers.below(3) == 0;
         let object = if is_route {
             route(&name, &sources, numbers)

@@ -44,11 +44,9 @@ impl ObjectUnderTest<'_> {
     }
 
     pub(super) fn use_deleted(&self, numbers: &mut SplitMix64) {
-        let (path, last, named) = (
-            self.path,
-            self.revisions[self.revisions.len() - 1],
-            self.parameters(),
-        );
+        let path = self.path;
+        let last = self.revisions[self.revisions.len() - 1];
+        let named = self.parameters();
         let requests = [
             ("GET", format!("{path}?history=versions")),
             ("GET", format!("{path}?history=diff&from=rev:{last}")),
@@ -68,7 +66,9 @@ impl ObjectUnderTest<'_> {
     }
 
     fn read(&self, numbers: &mut SplitMix64) {
-        let (list, path, name) = (self.collection, self.path, self.name());
+        let list = self.collection;
+        let path = self.path;
+        let name = self.name();
         let lists = [
             ("", JSON),
             ("?pretty=true", JSON),
@@ -108,7 +108,9 @@ impl ObjectUnderTest<'_> {
     }
 
     fn read_past(&self, numbers: &mut SplitMix64) {
-        let (path, first, any) = (self.path, self.revisions[0], *pick(numbers, self.revisions));
+        let path = self.path;
+        let first = self.revisions[0];
+        let any = *pick(numbers, self.revisions);
         let requests = [
             ("GET", format!("{path}?history=versions&limit=1000"), JSON),
             ("GET", format!("{path}?history=versions&automatic=false"), JSON),
@@ -155,7 +157,9 @@ impl ObjectUnderTest<'_> {
             return;
         }
         assert_eq!(code, 200);
-        let (mut body, mut unread, mut events) = (reply.into_body(), Vec::new(), 0);
+        let mut body = reply.into_body();
+        let mut unread = Vec::new();
+        let mut events = 0;
         // The watch ends early if its first revision has been compacted.
         while events < self.revisions.len()
             && let Some(frame) = tokio::time::timeout(PATIENCE, body.frame())
@@ -189,7 +193,9 @@ impl ObjectUnderTest<'_> {
     }
 
     fn watch_request(&self, accept: &str) -> http::Request<http_body_util::Full<bytes::Bytes>> {
-        let (list, name, before) = (self.collection, self.name(), self.revisions[0] - 1);
+        let list = self.collection;
+        let name = self.name();
+        let before = self.revisions[0] - 1;
         let path = format!("{list}?watch=true&fieldSelector=metadata.name={name}&resourceVersion={before}");
         request("GET", &path, [JSON, accept], Vec::new()).expect("a stored name fits into a URL")
     }

@@ -131,7 +131,9 @@ fn message(base: &Base, tree: &Tree) -> Vec<u8> {
 
 /// Inflates two places, because many checks compare one list with another. Lists are preferred.
 fn inflated(base: &Tree, numbers: &mut SplitMix64) -> Tree {
-    let (mut tree, all, bytes) = (base.clone(), places(base), size(numbers) / 2);
+    let mut tree = base.clone();
+    let all = places(base);
+    let bytes = size(numbers) / 2;
     let lists: Vec<String> = all
         .iter()
         .filter(|place| base.pointer(place).is_some_and(Tree::is_array))
@@ -167,7 +169,8 @@ fn managers(base: &Tree, numbers: &mut SplitMix64) -> String {
         (size(numbers) / 140, 2)
     };
     let entry = |number| {
-        let (version, fields) = (&base["apiVersion"], nested("{\"f:spec\":", "{}", "}", levels));
+        let version = &base["apiVersion"];
+        let fields = nested("{\"f:spec\":", "{}", "}", levels);
         format!(
             r#"{{"manager":"m{number}","operation":"Apply","apiVersion":{version},"fieldsType":"FieldsV1","fieldsV1":{fields}}}"#
         )
@@ -198,7 +201,8 @@ fn with_directives(mut tree: Tree, numbers: &mut SplitMix64) -> Tree {
 
 /// A JSON patch that repeats a few operations: copies into themselves, moves into the depth, and inserts at the front of a list.
 fn operations(base: &Tree, numbers: &mut SplitMix64) -> Tree {
-    let (bytes, from) = (size(numbers), pick(numbers, &places(base)).clone());
+    let bytes = size(numbers);
+    let from = pick(numbers, &places(base)).clone();
     let at = *pick(numbers, &["/x", "/metadata/managedFields/0/fieldsV1"]);
     let mut first = pick(numbers, &[json!([1]), json!(["x"]), json!([{"a": 1}])]).clone();
     inflate(&mut first, FILLINGS[0], *pick(numbers, &[16, bytes / 2]));

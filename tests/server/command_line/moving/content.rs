@@ -43,7 +43,8 @@ async fn an_import_converts_a_version_that_is_gone_and_keeps_what_has_lost_its_o
 
 #[test]
 fn kubectl_reads_back_the_yaml_of_export_and_get() -> Result<()> {
-    let (site, dev) = (Site::new()?, DevServer::start(&[])?);
+    let site = Site::new()?;
+    let dev = DevServer::start(&[])?;
     std::fs::copy(&dev.kubeconfig, site.file("kubeconfig"))?;
     std::fs::write(site.file("check.py"), include_str!("yaml_round_trip.py"))?;
     let trees = if std::env::var_os("KONTIKI_FULL").is_some() {

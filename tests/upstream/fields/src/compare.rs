@@ -33,7 +33,8 @@ pub fn compare(ours: &[Answered], theirs: &[Answered], accepted: &[Accepted]) ->
     let only_theirs = theirs.keys().filter(|id| !mine.contains_key(*id)).copied();
     for id in ours.iter().map(|(id, _)| id.as_str()).chain(only_theirs) {
         outcome.total += 1;
-        let (our, their) = (mine.get(id), theirs.get(id));
+        let our = mine.get(id);
+        let their = theirs.get(id);
         if let (Some(our), Some(their)) = (our, their)
             && our.is(their)
         {
@@ -91,7 +92,8 @@ fn differences(our: &Value, their: &Value, place: &str, text: &mut String) {
             keys.dedup();
             for key in keys {
                 let absent = Value::String("(absent)".to_owned());
-                let (one, other) = (one.get(key).unwrap_or(&absent), other.get(key).unwrap_or(&absent));
+                let one = one.get(key).unwrap_or(&absent);
+                let other = other.get(key).unwrap_or(&absent);
                 differences(one, other, &format!("{place}.{key}"), text);
             }
         }

@@ -105,7 +105,9 @@ fn report(outcome: &ComparisonResult, accepted: &[Accepted]) -> ExitCode {
     for (row, count) in accepted.iter().zip(&outcome.accepted) {
         println!("{count:6} accepted: {} ({})", row.pattern, row.reason);
     }
-    let (total, equal, different) = (outcome.total, outcome.equal, outcome.different.len());
+    let total = outcome.total;
+    let equal = outcome.equal;
+    let different = outcome.different.len();
     println!(
         "{total} cases, {equal} equal, {} accepted, {different} different",
         total - equal - different

@@ -53,7 +53,8 @@ impl ComparedServer {
 
     /// Starts upstream's etcd and API server from a folder with their programs.
     pub fn upstream(suite: Suite, binaries: &std::path::Path) -> Result<Self> {
-        let (mut gates, mut flags) = (kinds::FeatureGates::default(), Vec::new());
+        let mut gates = kinds::FeatureGates::default();
+        let mut flags = Vec::new();
         gates.is_preview = suite == Suite::Gated;
         for gate in gates.enabled() {
             flags.push(format!("--feature-gates={}=true", gate.name));

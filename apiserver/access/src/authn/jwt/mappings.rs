@@ -80,7 +80,8 @@ fn check_required(configuration: &JwtConfiguration, claims: &Tree) -> Result<(),
         .iter()
         .filter(|rule| !rule.claim.is_empty())
     {
-        let (claim, wanted) = (&rule.claim, &rule.required_value);
+        let claim = &rule.claim;
+        let wanted = &rule.required_value;
         if claims.get(claim).is_none() {
             return Err(format!("required claim {claim} not present in ID token"));
         }

@@ -357,7 +357,8 @@ fn every_algorithm_is_verified() {
     ] {
         let pair = EcdsaKeyPair::generate(scheme).expect("a key");
         let point = pair.public_key().as_ref();
-        let (x, y) = (encode(&point[1..=bytes]), encode(&point[1 + bytes..]));
+        let x = encode(&point[1..=bytes]);
+        let y = encode(&point[1 + bytes..]);
         let set = json!({"keys": [{"kty": "EC", "crv": curve, "kid": "k", "x": x, "y": y}]});
         let keys = IssuerKeySet::parse(set.to_string().as_bytes()).expect("a key set");
         let sign = |input: &[u8]| {

@@ -35,7 +35,8 @@ fn accepts_server(client: &KeyLineage, server: &KeyLineage) -> bool {
         .unwrap()
         .server("a", &["a".to_owned()], Timestamp::now())
         .unwrap();
-    let (name, issuers) = (ServerName::try_from("a").unwrap(), server.server_issuers());
+    let name = ServerName::try_from("a").unwrap();
+    let issuers = server.server_issuers();
     TrustedRoots::new(&client.roots())
         .verify_server_cert(&leaf.certificate, &issuers, &name, &[], UnixTime::now())
         .is_ok()

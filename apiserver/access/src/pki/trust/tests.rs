@@ -24,7 +24,8 @@ fn params(name: &str, hosts: &[&str]) -> CertificateParams {
 
 fn valid(mut params: CertificateParams, from: u64, until: u64) -> CertificateParams {
     let at = |seconds| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
-    (params.not_before, params.not_after) = (at(from), at(until));
+    params.not_before = at(from);
+    params.not_after = at(until);
     params
 }
 
@@ -63,7 +64,8 @@ fn check(root: &CertificateDer<'static>, leaf: &CertificateDer<'static>, host: &
 #[test]
 fn a_self_signed_certificate_is_accepted_if_it_is_trusted_itself() {
     let params = params("idp", &["idp.example", "127.0.0.1"]);
-    let (one, other) = (self_signed(&params), self_signed(&params));
+    let one = self_signed(&params);
+    let other = self_signed(&params);
     check(one.der(), one.der(), "idp.example", "");
     check(one.der(), one.der(), "127.0.0.1", "");
     let names = "it is valid for idp.example, 127.0.0.1, not for";

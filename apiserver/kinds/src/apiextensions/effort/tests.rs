@@ -64,7 +64,8 @@ fn properties(count: usize) -> Value {
 
 #[test]
 fn each_product_of_a_schema_and_an_object_ends_at_the_limit() {
-    let (texts, objects) = (json!(vec!["n1999"; 2000]), json!(vec![json!({}); 2000]));
+    let texts = json!(vec!["n1999"; 2000]);
+    let objects = json!(vec![json!({}); 2000]);
     let keyed =
         json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": names(2000)});
     let long = json!("a".repeat(100_000));
@@ -100,7 +101,8 @@ fn each_product_of_a_schema_and_an_object_ends_at_the_limit() {
             &long,
         ),
     ] {
-        let (strategy, before) = (strategy(definition(&schema)), work::spent());
+        let strategy = strategy(definition(&schema));
+        let before = work::spent();
         let shown = schema.to_string();
         assert!(
             work::limited(STEPS, || strategy.validate(&object(spec))).is_err(),
@@ -197,7 +199,8 @@ fn a_definition_with_many_versions_is_loaded_once() {
         |name: String| json!({"name": name, "storage": true, "schema": {"openAPIV3Schema": {"title": name}}});
     whole["spec"]["versions"] = names(257).into_iter().map(version).collect();
     assert!(refusal(&whole).contains("spec.versions: Too many: 257"));
-    let (loads, copy) = (Arc::new(AtomicUsize::new(0)), whole.clone());
+    let loads = Arc::new(AtomicUsize::new(0));
+    let copy = whole.clone();
     let counter = loads.clone();
     let source: DefinitionLoader = Arc::new(move || {
         counter.fetch_add(1, Ordering::Relaxed);

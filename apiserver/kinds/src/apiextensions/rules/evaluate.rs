@@ -242,7 +242,8 @@ impl RuleEvaluator {
             Ok(_) => return self.violated(subject, rule, variables),
             Err(error) => error,
         };
-        let (title, text) = (&rule.title, error.to_string());
+        let title = &rule.title;
+        let text = error.to_string();
         visit((title.len() + text.len()) / 4 + 2 * VISIT)?;
         let text = if error.is_cost_exceeded() {
             format!(

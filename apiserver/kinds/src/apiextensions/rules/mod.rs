@@ -185,14 +185,16 @@ impl RuleNode {
     /// Compiles the rules in `part`, which is the schema itself or a part of its `allOf`. The schema determines the types.
     fn read_part(part: &Value, schema: &Value, is_resource: bool) -> Option<Self> {
         let child = |name: &str| {
-            let (part, schema) = (at(part, name)?, at(schema, name)?);
+            let part = at(part, name)?;
+            let schema = at(schema, name)?;
             let is_schema = part.is_object() && schema.is_object();
             is_schema
                 .then(|| Self::read_part(part, schema, is_embedded(schema)))
                 .flatten()
                 .map(Box::new)
         };
-        let (items, additional) = (child("items"), child("additionalProperties"));
+        let items = child("items");
+        let additional = child("additionalProperties");
         let mut properties: Vec<(Box<str>, Self)> = at(part, "properties")
             .and_then(Value::as_object)
             .into_iter()

@@ -100,7 +100,10 @@ fn is_same(schema: &StructuralSchema, new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => {
             let is_same_field = |(name, new): (&String, &Value)| {
-                let (Some(schema), Some(old)) = (schema.member(name), old.get(name)) else {
+                let Some(schema) = schema.member(name) else {
+                    return false;
+                };
+                let Some(old) = old.get(name) else {
                     return false;
                 };
                 is_same(schema, new, old)

@@ -115,7 +115,8 @@ fn updates_are_compared_with_the_old_object() {
     let label = r#"spec.label: Invalid value: "x": label is x"#;
     replace(json!({"label": "x"}), json!({"label": "x", "size": 1}), "", label);
     replace(json!({"label": "y"}), json!({"label": "x"}), label, "");
-    let [a, b] = [json!({"sku": "a", "count": 11}), json!({"sku": "b", "count": 1})];
+    let a = json!({"sku": "a", "count": 11});
+    let b = json!({"sku": "b", "count": 1});
     replace(
         json!({"items": [a, b]}),
         json!({"items": [b, a]}),

@@ -14,10 +14,8 @@ pub(super) fn validate(conversion: Option<&Value>, path: &FieldPath) -> FieldErr
     let Some(conversion) = conversion else {
         return FieldErrors::new();
     };
-    let (config_path, reviews_path) = (
-        path.child("webhookClientConfig"),
-        path.child("conversionReviewVersions"),
-    );
+    let config_path = path.child("webhookClientConfig");
+    let reviews_path = path.child("conversionReviewVersions");
     let config = at(conversion, "webhook.clientConfig");
     let reviews = strings_at(conversion, "webhook.conversionReviewVersions");
     let mut errors = FieldErrors::new();
@@ -131,7 +129,8 @@ fn service(service: &Value, path: &FieldPath) -> FieldErrors {
             format!("port is not valid: {problem}"),
         ));
     }
-    let (value, path) = (str_at(service, "path"), path.child("path"));
+    let value = str_at(service, "path");
+    let path = path.child("path");
     if matches!(value, "" | "/") {
         return errors;
     }

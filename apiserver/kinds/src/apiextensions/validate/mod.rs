@@ -97,7 +97,8 @@ fn stored_versions(obj: &Value) -> FieldErrors {
         return field::invalid(&path, None, "must have at least one stored version").into();
     }
     let versions = list_at(obj, "spec.versions");
-    let (by_name, listed) = (by_text(versions, "name"), BTreeSet::from_iter(&stored));
+    let by_name = by_text(versions, "name");
+    let listed = BTreeSet::from_iter(&stored);
     let mut errors = FieldErrors::new();
     for version in versions {
         let name = str_at(version, "name");
@@ -257,7 +258,8 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
 
 fn group_and_scope(obj: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    let (path, group) = (FieldPath::new("spec.group"), str_at(obj, "spec.group"));
+    let path = FieldPath::new("spec.group");
+    let group = str_at(obj, "spec.group");
     let problems = dns_subdomain(group);
     if group.is_empty() {
         errors.push(field::required(&path, ""));

@@ -406,7 +406,8 @@ fn expressions(schema: &Value, path: &FieldPath) -> FieldErrors {
     for (index, rule) in rules.iter().enumerate() {
         let place = path.item("x-kubernetes-validations", index);
         let text = |name: &str| str_at(rule, name);
-        let (source, message) = (text("rule").trim(), text("message").trim());
+        let source = text("rule").trim();
+        let message = text("message").trim();
         if source.is_empty() {
             errors.push(field::required(&place.child("rule"), "rule is not specified"));
         } else if !text("message").is_empty() && message.is_empty() {

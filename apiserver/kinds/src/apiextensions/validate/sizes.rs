@@ -25,10 +25,8 @@ pub(super) fn lists(new: &Value, old: Option<&Value>) -> FieldErrors {
         ("spec.names.categories", NAMES_MAX),
     ];
     let check = |(path, max): (&str, usize)| {
-        let (count, before) = (
-            list_at(new, path).len(),
-            old.map_or(0, |old| list_at(old, path).len()),
-        );
+        let count = list_at(new, path).len();
+        let before = old.map_or(0, |old| list_at(old, path).len());
         (count > max.max(before)).then(|| field::too_many(&FieldPath::new(path), count, max))
     };
     limits.into_iter().filter_map(check).collect()

@@ -81,7 +81,8 @@ fn extensions(schema: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn types(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldErrors {
-    let (ty, place) = (str_at(schema, "type"), path.child("type"));
+    let ty = str_at(schema, "type");
+    let place = path.child("type");
     let mut errors = FieldErrors::new();
     if flag(schema, EMBEDDED) && ty != "object" {
         let text = "must be object if x-kubernetes-embedded-resource is true";
@@ -276,9 +277,11 @@ fn mentioned(
         complete(items, own, &at_owner.child("items"), &place, errors);
         mentioned(items, own, &at_owner.child("items"), &place, errors);
     }
-    let (own_places, places) = (at_owner.child("properties"), at_part.child("properties"));
+    let own_places = at_owner.child("properties");
+    let places = at_part.child("properties");
     for (name, property) in properties(part) {
-        let (own_place, place) = (own_places.key(name), places.key(name));
+        let own_place = own_places.key(name);
+        let place = places.key(name);
         let own = at(owner, "properties").and_then(|all| all.get(name));
         if own.is_some() {
             complete(property, own, &own_place, &place, errors);

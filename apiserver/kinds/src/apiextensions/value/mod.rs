@@ -455,7 +455,8 @@ impl<'a> ValueValidator<'a> {
 
 /// The number of alternatives that fit, and the one whose result counts: the first that fits, or the one that comes closest.
 fn best(alternatives: impl Iterator<Item = ValidationResult>) -> (usize, ValidationResult) {
-    let (mut valid, mut best) = (0, None::<ValidationResult>);
+    let mut valid = 0;
+    let mut best = None::<ValidationResult>;
     for one in alternatives {
         let fits = one.errors.is_empty();
         if valid == 0 && (fits || best.as_ref().is_none_or(|best| one.passed > best.passed)) {

@@ -75,7 +75,8 @@ impl ValueValidator<'_> {
             (times - times.round()).abs() < 1e-9
         };
         check(checks.multiple_of, "MultipleOf", &is_multiple, "a multiple of");
-        let (max, min) = (checks.maximum, checks.minimum);
+        let max = checks.maximum;
+        let min = checks.minimum;
         if checks.exclusive_maximum {
             check(max, "Maximum boundary", &|max| number < max, "less than");
         } else {

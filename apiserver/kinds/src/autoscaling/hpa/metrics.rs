@@ -159,7 +159,8 @@ fn resource_errors(source: &Value, path: &FieldPath, of_container: bool) -> Fiel
         errors.extend(container_name(name, &path.child("name")));
     }
     if of_container {
-        let (container, path) = (str_at(source, "container"), path.child("container"));
+        let container = str_at(source, "container");
+        let path = path.child("container");
         if container.is_empty() {
             errors.push(field::required(&path, "must specify a container"));
         } else {
@@ -236,7 +237,8 @@ pub(super) fn reference_errors(
     let path = path.child(name);
     let mut errors = FieldErrors::new();
     for name in ["kind", "name"] {
-        let (value, path) = (str_at(reference, name), path.child(name));
+        let value = str_at(reference, name);
+        let path = path.child(name);
         if value.is_empty() {
             errors.push(field::required(&path, ""));
         } else {

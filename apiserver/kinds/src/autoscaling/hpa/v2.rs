@@ -91,10 +91,8 @@ impl Strategy for HpaV2Strategy {
 
     fn row(&self, obj: &Tree, now: Timestamp) -> Vec<Tree> {
         let target = "spec.scaleTargetRef";
-        let (kind, name) = (
-            str_at(obj, &format!("{target}.kind")),
-            str_at(obj, &format!("{target}.name")),
-        );
+        let kind = str_at(obj, &format!("{target}.kind"));
+        let name = str_at(obj, &format!("{target}.name"));
         let min = int_at(obj, "spec.minReplicas").map_or_else(|| "<unset>".to_owned(), |min| min.to_string());
         vec![
             columns::name(obj),
@@ -137,10 +135,8 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
 fn bound_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let was_zero = old.is_some_and(|old| int_at(old, "spec.minReplicas") == Some(0));
     let lowest = i64::from(!was_zero);
-    let (min, max) = (
-        int_at(spec, "minReplicas"),
-        int_at(spec, "maxReplicas").unwrap_or(0),
-    );
+    let min = int_at(spec, "minReplicas");
+    let max = int_at(spec, "maxReplicas").unwrap_or(0);
     let max_path = path.child("maxReplicas");
     let mut errors = FieldErrors::new();
     if let Some(min) = min.filter(|min| *min < lowest) {

@@ -100,10 +100,8 @@ fn name_errors(leaf: &X509Certificate<'_>) -> FieldErrors {
 }
 
 fn time_error(leaf: &X509Certificate<'_>, status: &Value, seconds_max: i64) -> Option<FieldError> {
-    let (start, end) = (
-        leaf.validity().not_before.timestamp(),
-        leaf.validity().not_after.timestamp(),
-    );
+    let start = leaf.validity().not_before.timestamp();
+    let end = leaf.validity().not_after.timestamp();
     let time = |name| str_at(status, name).parse().ok().map(Timestamp::as_second);
     let of_field = |name: &str, text: &str| {
         field::invalid(&FieldPath::new("status").child(name), str_at(status, name), text)

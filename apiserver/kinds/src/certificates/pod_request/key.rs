@@ -62,10 +62,8 @@ fn of_stub(der: &[u8]) -> Result<Vec<u8>, Box<FieldError>> {
     let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
         return Err(invalid(STUB, BadValue::Omitted, "must be a valid PKCS#10 CSR"));
     };
-    let (info, scheme) = (
-        &request.certification_request_info,
-        request.signature_algorithm.algorithm.to_id_string(),
-    );
+    let info = &request.certification_request_info;
+    let scheme = request.signature_algorithm.algorithm.to_id_string();
     let algorithm = algorithm(type_of(&info.subject_pki, STUB)?, &scheme);
     verified(
         algorithm,

@@ -300,7 +300,8 @@ fn mount_options(obj: &Value) -> Option<FieldError> {
 /// The source of a volume is immutable, except that a missing secret for expanding the volume can be added.
 fn fixed_source(new: &Value, old: &Value) -> Option<FieldError> {
     const SECRET: &str = "csi.controllerExpandSecretRef";
-    let (mut new, old) = (sources::of(new), sources::of(old));
+    let mut new = sources::of(new);
+    let old = sources::of(old);
     if at(&old, "csi").is_some() && at(&old, SECRET).is_none() {
         crate::tree::remove(&mut new, SECRET);
     }

@@ -198,7 +198,8 @@ fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
             ("name", dns_subdomain as fn(&str) -> Vec<String>),
             ("namespace", dns_label as fn(&str) -> _),
         ] {
-            let (value, path) = (str_at(secret, part), path.child(part));
+            let value = str_at(secret, part);
+            let path = path.child(part);
             if value.is_empty() {
                 errors.push(field::required(&path, ""));
             } else {

@@ -80,7 +80,8 @@ fn capacity(spec: &Value, path: &FieldPath) -> FieldErrors {
         errors.push(field::not_supported(path, BadValue::Json(value), &["storage"]));
     }
     for (name, amount) in capacity {
-        let (path, amount) = (path.key(name), quantity::of(amount));
+        let path = path.key(name);
+        let amount = quantity::of(amount);
         if amount.value() < 0 {
             errors.push(field::invalid(
                 &path,

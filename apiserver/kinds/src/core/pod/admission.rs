@@ -261,7 +261,8 @@ fn check_container_secrets(
             let Some(reference) = at(variable, "valueFrom.secretKeyRef") else {
                 continue;
             };
-            let (variable, secret) = (str_at(variable, "name"), str_at(reference, "name"));
+            let variable = str_at(variable, "name");
+            let secret = str_at(reference, "name");
             if !mountable.contains(secret) {
                 return Err(format!(
                     "{noun} {name} with envVar {variable} referencing secret.secretName=\"{secret}\" is not allowed because service account {account} does not reference that secret"
@@ -501,10 +502,8 @@ mod tests {
             refusal.starts_with("the string value of PreemptionPolicy (PreemptLowerPriority) must not"),
             "{refusal}"
         );
-        let (mut new, old) = (
-            json!({"spec": {}}),
-            json!({"spec": {"priority": 5, "preemptionPolicy": "Never"}}),
-        );
+        let mut new = json!({"spec": {}});
+        let old = json!({"spec": {"priority": 5, "preemptionPolicy": "Never"}});
         keep_priority(&mut new, &old);
         assert_eq!(new, old);
     }

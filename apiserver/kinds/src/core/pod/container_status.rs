@@ -135,7 +135,8 @@ fn health(resource: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     for (index, device) in list_at(resource, "resources").iter().enumerate() {
         let path = path.index(index);
-        let (health, id) = (str_at(device, "health"), str_at(device, "resourceID"));
+        let health = str_at(device, "health");
+        let id = str_at(device, "resourceID");
         if !VALUES.contains(&health) {
             errors.push(field::not_supported(&path.child("health"), health, &VALUES));
         }

@@ -22,7 +22,8 @@ const STEPS_MAX: usize = 500_000;
 
 /// The unified diff from `old` to `new`, without file headers. Empty when the texts are equal.
 pub(crate) fn unified(old: &str, new: &str) -> String {
-    let (old, new): (Vec<&str>, Vec<&str>) = (old.split('\n').collect(), new.split('\n').collect());
+    let old: Vec<&str> = old.split('\n').collect();
+    let new: Vec<&str> = new.split('\n').collect();
     let mut text = String::new();
     for hunk in hunks(edits(&old, &new)) {
         write_hunk(&mut text, &hunk, &old, &new);
@@ -39,10 +40,14 @@ struct Edit {
 }
 
 fn write_hunk(text: &mut String, hunk: &[Edit], old: &[&str], new: &[&str]) {
-    let (Some(first), Some(last)) = (hunk.first(), hunk.last()) else {
+    let Some(first) = hunk.first() else {
         return;
     };
-    let (old_range, new_range) = (first.old.start..last.old.end, first.new.start..last.new.end);
+    let Some(last) = hunk.last() else {
+        return;
+    };
+    let old_range = first.old.start..last.old.end;
+    let new_range = first.new.start..last.new.end;
     let mut line = |prefix: &str, line: &str| {
         writeln!(text, "{prefix}{line}").expect("writing to a String cannot fail");
     };
@@ -78,7 +83,8 @@ fn hunks(mut edits: Vec<Edit>) -> Vec<Vec<Edit>> {
     if let Some(last) = edits.last_mut().filter(|edit| edit.equal) {
         keep_head(last);
     }
-    let (mut hunks, mut hunk) = (Vec::new(), Vec::new());
+    let mut hunks = Vec::new();
+    let mut hunk = Vec::new();
     for mut edit in edits {
         if edit.equal && edit.old.len() > 2 * CONTEXT {
             let mut head = edit.clone();
@@ -106,7 +112,8 @@ fn keep_tail(edit: &mut Edit) {
 
 fn edits(old: &[&str], new: &[&str]) -> Vec<Edit> {
     let mut edits = Vec::new();
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     for block in Matcher::new(old, new).blocks() {
         if i < block.old || j < block.new {
             edits.push(Edit {
@@ -115,7 +122,8 @@ fn edits(old: &[&str], new: &[&str]) -> Vec<Edit> {
                 new: j..block.new,
             });
         }
-        (i, j) = (block.old + block.size, block.new + block.size);
+        i = block.old + block.size;
+        j = block.new + block.size;
         if block.size > 0 {
             edits.push(Edit {
                 equal: true,
@@ -192,7 +200,8 @@ impl<'a> Matcher<'a> {
             self.collect(old.start..longest.old, new.start..longest.new, found);
         }
         found.push(longest);
-        let (old_end, new_end) = (longest.old + longest.size, longest.new + longest.size);
+        let old_end = longest.old + longest.size;
+        let new_end = longest.new + longest.size;
         if old_end < old.end && new_end < new.end {
             self.collect(old_end..old.end, new_end..new.end, found);
         }

@@ -132,10 +132,8 @@ mod tests {
             ];
             json!({"spec": {"resources": cpu(whole), "initContainers": init}})
         };
-        let (whole, init) = (
-            "InPlacePodLevelResourcesVerticalScaling",
-            "InPlacePodVerticalScalingInitContainers",
-        );
+        let whole = "InPlacePodLevelResourcesVerticalScaling";
+        let init = "InPlacePodVerticalScalingInitContainers";
         for (amounts, declared, expected) in [
             (["2", "2", "2"], vec!["Other"], vec![whole, init]),
             (["2", "2", "2"], vec![whole], vec![init]),

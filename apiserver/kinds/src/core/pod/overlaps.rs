@@ -204,7 +204,8 @@ fn clashes(files: Vec<ProjectedFile>, seen: &mut EarlierFiles) -> Vec<String> {
             hits.iter()
                 .map(|(_, other)| format!("{} with {}", file.text(), other.text())),
         );
-        (seen.clashes, seen.count) = (seen.clashes + hits.len(), seen.count + 1);
+        seen.clashes += hits.len();
+        seen.count += 1;
         seen.files
             .entry(file.path.clone())
             .or_default()

@@ -17,7 +17,8 @@ pub fn class(pod: &Value) -> String {
 
 /// The class that follows from the pod's resources: `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn compute(pod: &Value) -> &'static str {
-    let (mut requests, mut limits) = ([None, None], [None, None]);
+    let mut requests = [None, None];
+    let mut limits = [None, None];
     let mut limited = true;
     if let Some(resources) = at(pod, "spec.resources") {
         add(&mut requests, &resources["requests"]);

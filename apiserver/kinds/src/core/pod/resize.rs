@@ -149,7 +149,8 @@ fn container_order(new: &Value, old: &Value) -> FieldErrors {
     for list in ["containers", "initContainers"] {
         let name = format!("spec.{list}");
         let path = FieldPath::new(&name);
-        let (new, old) = (list_at(new, &name), list_at(old, &name));
+        let new = list_at(new, &name);
+        let old = list_at(old, &name);
         if new.len() != old.len() {
             errors.push(field::forbidden(
                 &path,

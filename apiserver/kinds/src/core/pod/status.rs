@@ -204,7 +204,8 @@ fn claim_statuses(pod: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = BTreeSet::new();
     let mut errors = FieldErrors::new();
     for (index, status) in list_at(pod, "status.resourceClaimStatuses").iter().enumerate() {
-        let (name, path) = (str_at(status, "name"), path.index(index));
+        let name = str_at(status, "name");
+        let path = path.index(index);
         if !claims.contains_key(name) {
             let text = "must match the name of an entry in `spec.resourceClaims`";
             errors.push(field::invalid(&path.child("name"), name, text));
@@ -240,7 +241,8 @@ fn extended_claim(pod: &Value, status: &Value, path: &FieldPath) -> FieldErrors 
     let containers = ["spec.initContainers", "spec.containers"]
         .iter()
         .flat_map(|list| list_at(pod, list));
-    let (containers, mut seen) = (by_text(containers, "name"), BTreeSet::new());
+    let containers = by_text(containers, "name");
+    let mut seen = BTreeSet::new();
     for (index, mapping) in mappings.iter().enumerate() {
         let container = containers.get(str_at(mapping, "containerName")).copied();
         errors.extend(request_mapping(
@@ -272,7 +274,8 @@ fn request_mapping(
     status_path: &FieldPath,
     path: &FieldPath,
 ) -> FieldErrors {
-    let (container, resource) = (str_at(mapping, "containerName"), str_at(mapping, "resourceName"));
+    let container = str_at(mapping, "containerName");
+    let resource = str_at(mapping, "resourceName");
     let request = str_at(mapping, "requestName");
     let mut errors = FieldErrors::new();
     match found {
@@ -296,13 +299,15 @@ fn request_mapping(
 
 /// Allows at most one address of each family. Stored addresses are accepted as they are.
 fn addresses(new: &Value, old: &Value, list: &str, path: &FieldPath) -> FieldErrors {
-    let (new, old) = (&new["status"], &old["status"]);
+    let new = &new["status"];
+    let old = &old["status"];
     // A single address that is stored already has no error.
     if list_at(new, list).len() < 2 && at(new, list) == at(old, list) {
         return FieldErrors::new();
     }
     let ips = |status| list_at(status, list).iter().map(|entry| str_at(entry, "ip"));
-    let (given, stored): (Vec<&str>, BTreeSet<&str>) = (ips(new).collect(), ips(old).collect());
+    let given: Vec<&str> = ips(new).collect();
+    let stored: BTreeSet<&str> = ips(old).collect();
     let mut errors = FieldErrors::new();
     for (index, ip) in given.iter().enumerate() {
         errors.extend(validate_legacy_ip(

@@ -28,7 +28,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
     errors.extend(annotation_changes(new, old, &options));
 
     let null = Value::Null;
-    let (new_spec, old_spec) = (at(new, "spec").unwrap_or(&null), at(old, "spec").unwrap_or(&null));
+    let new_spec = at(new, "spec").unwrap_or(&null);
+    let old_spec = at(old, "spec").unwrap_or(&null);
     for list in ["containers", "initContainers"] {
         let path = FieldPath::new("spec");
         let path = path.child(list);
@@ -263,7 +264,8 @@ fn node_affinity_change(new: &Value, old: &Value) -> FieldErrors {
     let name = format!("affinity.nodeAffinity.{NODE_TERMS}");
     let path = FieldPath::new("spec");
     let path = path.child(&name);
-    let (new_terms, old_terms) = (list_at(new, &name), list_at(old, &name));
+    let new_terms = list_at(new, &name);
+    let old_terms = list_at(old, &name);
     if !old_terms.is_empty() && new_terms.len() != old_terms.len() {
         let text = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
         let value = internal::bad_value("[]NodeSelectorTerm", at(new, &name));

@@ -129,7 +129,8 @@ fn collect(owner: &Value, path: &FieldPath, is_template: bool) -> Vec<String> {
     let spec = at(owner, "spec").unwrap_or(&Value::Null);
     let spec_path = path.child("spec");
     let annotations_path = path.child("metadata.annotations");
-    let (has, has_profile) = (PodSpec::of(spec), has_profile(owner));
+    let has = PodSpec::of(spec);
+    let has_profile = has_profile(owner);
     let mut warnings = only_if(has.node_selector.is_set() || has.affinity.is_set(), || {
         node_labels(spec, &spec_path)
     });
@@ -252,7 +253,8 @@ pub(crate) fn node_term(term: &Value, check_values: bool, path: &FieldPath) -> V
 fn spread(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for (index, constraint) in list_at(spec, "topologySpreadConstraints").iter().enumerate() {
-        let (key, path) = (str_at(constraint, "topologyKey"), path.index(index));
+        let key = str_at(constraint, "topologyKey");
+        let path = path.index(index);
         if let Some(text) = old_node_label(key) {
             warnings.push(format!("{}: {key} is {text}", path.child("topologyKey")));
         }
@@ -388,7 +390,8 @@ fn hidden_variables(container: &Value, path: &FieldPath) -> Vec<String> {
         if seen.insert(name) {
             continue;
         }
-        let (value, reference) = (str_at(variable, "value"), format!("$({name})"));
+        let value = str_at(variable, "value");
+        let reference = format!("$({name})");
         let builds_on =
             at(variable, "valueFrom").is_none() && value != reference && value.contains(&reference);
         if !builds_on {
@@ -434,7 +437,8 @@ impl fmt::Display for DeclaredPort<'_> {
 }
 
 fn ports(all: &[DeclaredPort<'_>]) -> Vec<String> {
-    let (mut numbers, mut names) = (SeenSet::new(), SeenSet::new());
+    let mut numbers = SeenSet::new();
+    let mut names = SeenSet::new();
     let may_clash = all
         .iter()
         .any(|port| !port.host_ip.is_empty() || !numbers.insert((port.number, port.protocol)));

@@ -214,7 +214,8 @@ pub fn held(service: &Value) -> ServiceAllocations {
 
 /// The addresses and ports that `old` used and `new` does not use. If `new` is absent, these are all of them.
 pub fn released(new: Option<&Value>, old: &Value) -> ServiceAllocations {
-    let (before, after) = (held(old), new.map(held).unwrap_or_default());
+    let before = held(old);
+    let after = new.map(held).unwrap_or_default();
     ServiceAllocations {
         addresses: before
             .addresses

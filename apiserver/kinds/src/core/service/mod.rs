@@ -234,7 +234,8 @@ fn allocates_node_ports(obj: &Value) -> bool {
 }
 
 fn print_port(port: &Value) -> String {
-    let (number, protocol) = (int_at(port, "port").unwrap_or(0), str_at(port, "protocol"));
+    let number = int_at(port, "port").unwrap_or(0);
+    let protocol = str_at(port, "protocol");
     match node_port(port) {
         0 => format!("{number}/{protocol}"),
         node => format!("{number}:{node}/{protocol}"),

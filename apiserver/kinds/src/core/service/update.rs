@@ -109,10 +109,8 @@ fn cluster_ips(new: &Value, old: &Value) -> FieldErrors {
         return FieldErrors::new();
     }
     let path = FieldPath::new("spec.clusterIPs");
-    let (before, after) = (
-        strings_at(old, "spec.clusterIPs"),
-        strings_at(new, "spec.clusterIPs"),
-    );
+    let before = strings_at(old, "spec.clusterIPs");
+    let after = strings_at(new, "spec.clusterIPs");
     let mut errors = FieldErrors::new();
     if before.len() == after.len() {
         for (index, (before, now)) in before.iter().zip(&after).enumerate() {
@@ -147,10 +145,8 @@ fn ip_families(new: &Value, old: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.ipFamilies");
     let path = path.index(0);
     let ips = strings_at(new, "spec.clusterIPs");
-    let (before, after) = (
-        strings_at(old, "spec.ipFamilies"),
-        strings_at(new, "spec.ipFamilies"),
-    );
+    let before = strings_at(old, "spec.ipFamilies");
+    let after = strings_at(new, "spec.ipFamilies");
     let mut errors = FieldErrors::new();
     if before.len() == after.len() {
         let changed = before.iter().zip(&after).filter(|(before, now)| before != now);

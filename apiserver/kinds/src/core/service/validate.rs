@@ -61,10 +61,8 @@ pub(super) fn service(obj: &Value, old: Option<&Value>) -> FieldErrors {
 }
 
 fn topology_annotations(obj: &Value) -> Option<FieldError> {
-    let (mode, hints) = (
-        annotation(obj, MODE_ANNOTATION)?,
-        annotation(obj, HINTS_ANNOTATION)?,
-    );
+    let mode = annotation(obj, MODE_ANNOTATION)?;
+    let hints = annotation(obj, HINTS_ANNOTATION)?;
     let path = FieldPath::new("metadata.annotations");
     let path = path.key(MODE_ANNOTATION);
     (mode != hints).then(|| {
@@ -188,7 +186,8 @@ pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> FieldErrors {
         return FieldErrors::new();
     }
     let path = FieldPath::new("spec.clusterIPs");
-    let (ip, ips) = (str_at(obj, "spec.clusterIP"), strings_at(obj, "spec.clusterIPs"));
+    let ip = str_at(obj, "spec.clusterIP");
+    let ips = strings_at(obj, "spec.clusterIPs");
     let mut errors = FieldErrors::new();
     match (ip.is_empty(), ips.first()) {
         (false, None) => errors.push(field::required(&path, "")),
@@ -348,7 +347,8 @@ fn duplicate_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = HashSet::new();
     let mut errors = FieldErrors::new();
     for (index, port) in list_at(obj, "spec.ports").iter().enumerate() {
-        let (protocol, number) = (str_at(port, "protocol"), int_at(port, "port").unwrap_or(0));
+        let protocol = str_at(port, "protocol");
+        let number = int_at(port, "port").unwrap_or(0);
         if !seen.insert((protocol, number)) {
             let protocol = field::go_json(&json!(protocol));
             let key = format!(
@@ -508,7 +508,8 @@ pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> FieldErr
 
 fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));
+    let ip = str_at(ingress, "ip");
+    let hostname = str_at(ingress, "hostname");
     if !ip.is_empty() {
         errors.extend(validate_legacy_ip(
             &path.child("ip"),

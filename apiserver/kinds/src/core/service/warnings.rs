@@ -13,7 +13,8 @@ use crate::tree::{list_at, str_at, strings_at};
 /// Returns the warnings for a service in upstream's order.
 pub(super) fn of(obj: &Value) -> Vec<String> {
     let spec = FieldPath::new("spec");
-    let (kind, ip) = (str_at(obj, "spec.type"), str_at(obj, "spec.clusterIP"));
+    let kind = str_at(obj, "spec.type");
+    let ip = str_at(obj, "spec.clusterIP");
     let external_ips = strings_at(obj, "spec.externalIPs");
     let is_headless = kind == "ClusterIP" && ip == "None";
     let is_external_name = kind == "ExternalName";

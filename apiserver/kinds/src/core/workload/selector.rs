@@ -75,7 +75,8 @@ pub(crate) fn printed(selector: Option<&Value>) -> BadValue {
 
 /// Returns an error when the selector changes.
 pub(crate) fn immutable(new: &Value, old: &Value) -> Option<FieldError> {
-    let (new, old) = (at(new, "spec.selector"), at(old, "spec.selector"));
+    let new = at(new, "spec.selector");
+    let old = at(old, "spec.selector");
     let same = crate::tree::same(new, old);
     (!same).then(|| {
         field::invalid(

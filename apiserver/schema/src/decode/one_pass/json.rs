@@ -184,7 +184,8 @@ impl<'a> OnePassReader<'a> {
 
     #[inline]
     fn string(&mut self) -> Option<Cow<'a, str>> {
-        let (start, bytes) = (self.at + 1, self.text.as_bytes());
+        let start = self.at + 1;
+        let bytes = self.text.as_bytes();
         let end = start + plain_len(bytes.get(start..)?);
         if bytes.get(end) == Some(&b'"') {
             self.at = end + 1;

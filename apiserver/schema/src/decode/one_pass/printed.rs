@@ -86,7 +86,10 @@ fn is_ascending(mut one: &[u8], mut next: &[u8]) -> bool {
     }
     loop {
         match (first(one), first(next)) {
-            (Some(left), Some(right)) if left.0 == right.0 => (one, next) = (left.1, right.1),
+            (Some(left), Some(right)) if left.0 == right.0 => {
+                one = left.1;
+                next = right.1;
+            }
             (Some(left), Some(right)) => return left.0 < right.0,
             (_, right) => return right.is_some(),
         }

@@ -73,10 +73,8 @@ fn called(manager: &FieldManager) -> String {
 /// Prints the message of the failed apply.
 impl fmt::Display for FieldConflicts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (listed, count) = (
-            self.listed(),
-            self.0.iter().map(|manager| manager.fields.count()).sum::<usize>(),
-        );
+        let listed = self.listed();
+        let count = self.0.iter().map(|manager| manager.fields.count()).sum::<usize>();
         if let [conflict] = &listed[..] {
             return write!(
                 f,

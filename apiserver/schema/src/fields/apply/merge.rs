@@ -98,7 +98,9 @@ impl Merger {
     ) -> Option<JsonObject> {
         let mut merged = None;
         for (key, theirs) in config.members() {
-            let (mine, reset, had_hollows) = (live.get_key(key), reset.field(key), self.has_hollows);
+            let mine = live.get_key(key);
+            let reset = reset.field(key);
+            let had_hollows = self.has_hollows;
             if mine == Some(theirs) {
                 continue;
             }
@@ -121,7 +123,8 @@ impl Merger {
 
     /// Merges two lists. Items without an identity cannot be merged and are left out.
     fn lists(&mut self, list: &ListSchema, live: &[Tree], config: &[Tree]) -> Vec<Tree> {
-        let (mut live_text, mut config_text) = (String::new(), String::new());
+        let mut live_text = String::new();
+        let mut config_text = String::new();
         let live = element::named(list, live, &mut live_text);
         let config = element::named(list, config, &mut config_text);
         let mut both = |live: Option<&Tree>, config: &Tree| {
@@ -171,7 +174,8 @@ fn interleave(
     config: &[(&str, &Tree)],
     merge: &mut dyn FnMut(Option<&Tree>, &Tree) -> Option<Tree>,
 ) -> Vec<Tree> {
-    let (live_by_name, config_by_name) = (by_name(live), by_name(config));
+    let live_by_name = by_name(live);
+    let config_by_name = by_name(config);
     let mut shared = config
         .iter()
         .map(|(name, _)| &**name)
@@ -180,12 +184,11 @@ fn interleave(
     let mut taken: BTreeSet<&str> = BTreeSet::new();
     let mut merged = Vec::with_capacity(live.len().max(config.len()));
     let mut both = |name: &str| merge(live_by_name.get(name).copied(), config_by_name[name]);
-    let (mut left, mut right) = (live.iter().peekable(), config.iter().peekable());
+    let mut left = live.iter().peekable();
+    let mut right = config.iter().peekable();
     loop {
-        let (mine, theirs) = (
-            left.peek().map(|(name, _)| &**name),
-            right.peek().map(|(name, _)| &**name),
-        );
+        let mine = left.peek().map(|(name, _)| &**name);
+        let theirs = right.peek().map(|(name, _)| &**name);
         if let (Some(name), Some(other)) = (mine, theirs) {
             if name == other {
                 merged.extend(both(name));

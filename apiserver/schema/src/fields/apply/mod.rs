@@ -145,7 +145,8 @@ pub fn apply(
 /// Checks that the configuration has the kind of the endpoint.
 fn check_kind(config: &Tree, apply: &ApplyRequest<'_, '_>) -> Result<(), ApplyError> {
     let text = |name: &str| config.get(name).and_then(Tree::as_str).unwrap_or_default();
-    let (api_version, mut kind) = (text("apiVersion"), text("kind"));
+    let api_version = text("apiVersion");
+    let mut kind = text("kind");
     let (group, version) = match api_version.split_once('/') {
         None => ("", api_version),
         Some((_, version)) if version.contains('/') => {

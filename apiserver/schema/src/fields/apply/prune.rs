@@ -64,7 +64,9 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
         mut owned: BTreeMap<&str, FieldSet>,
     ) -> (Tree, String) {
         let first = owned.remove_entry(version);
-        let (mut merged, mut pruned, mut at) = (merged.clone(), pruned, version.to_owned());
+        let mut merged = merged.clone();
+        let mut pruned = pruned;
+        let mut at = version.to_owned();
         for (version, set) in first.into_iter().chain(owned) {
             let (Some((schema, whole)), Some((_, cut))) = (
                 self.in_version(&merged, &at, version),
@@ -77,7 +79,8 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
                 .with_structs(schema)
                 .union(&set.with_structs(schema));
             pruned = without(schema, &whole, all.difference(&stay).level(), None);
-            (merged, at) = (whole, version.to_owned());
+            merged = whole;
+            at = version.to_owned();
         }
         (pruned, at)
     }

@@ -163,10 +163,8 @@ mod tests {
                 field: vec!["spec", "size"],
             },
         ];
-        let (only, rest) = (
-            json!({"f:spec": {"f:replicas": {}}}),
-            json!({"f:spec": {"f:colour": {}}}),
-        );
+        let only = json!({"f:spec": {"f:replicas": {}}});
+        let rest = json!({"f:spec": {"f:colour": {}}});
         let unscaled = entry("b", "Apply", "a.example/v0", only.clone());
         let both = json!({"f:spec": {"f:size": {}, "f:colour": {}}});
         let parent = json!([entry("a", "Apply", "a.example/v1", both), unscaled]);

@@ -94,7 +94,8 @@ impl Story {
         change(&mut new);
         decode::conform(self.schema(), &mut new).expect("of the kind");
         crate::default::built_in(self.schema(), &mut new);
-        let (time, reset) = (self.tick(), FieldSet::default());
+        let time = self.tick();
+        let reset = FieldSet::default();
         let api_version = self.api_version();
         let write = ManagedUpdate {
             manager,

@@ -8,7 +8,8 @@ use super::*;
 /// waiting request that runs later gets a second entry.
 fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> String {
     let mut level = QueueSet::new(queuing, seats, Duration::ZERO);
-    let (mut now, mut results) = (Duration::ZERO, Vec::new());
+    let mut now = Duration::ZERO;
+    let mut results = Vec::new();
     let mut running: VecDeque<SeatAssignment> = VecDeque::new();
     let mut names: Vec<(QueueTicket, String)> = Vec::new();
     for step in script.split(' ') {
@@ -182,7 +183,8 @@ fn more_seats_run_more_requests() {
 
 #[test]
 fn hands_have_different_queues_and_use_all_queues() {
-    let (mut dealt, mut hand) = ([0; 16], Vec::new());
+    let mut dealt = [0; 16];
+    let mut hand = Vec::new();
     for flow in 0..10_000_u64 {
         deal(flow.wrapping_mul(0x9e37_79b9_7f4a_7c15), 16, 4, &mut hand);
         assert_eq!(hand.len(), 4);
@@ -208,18 +210,21 @@ fn seats_are_neither_lost_nor_assigned_twice() {
         7,
         Duration::ZERO,
     );
-    let (mut running, mut waiting): (Vec<SeatAssignment>, Vec<QueueTicket>) = (Vec::new(), Vec::new());
+    let mut running: Vec<SeatAssignment> = Vec::new();
+    let mut waiting: Vec<QueueTicket> = Vec::new();
     let mut lingering: Vec<(Duration, u32)> = Vec::new();
     let mut random = 7_u64;
     for step in 0..20_000_u64 {
         random = random
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        let (choice, now) = (random >> 33, Duration::from_micros(step * 100));
+        let choice = random >> 33;
+        let now = Duration::from_micros(step * 100);
         let small = |number: u64| u32::try_from(number).expect("small");
         match choice % 5 {
             0..=2 => {
-                let (initial, last) = (small(choice % 4) + 1, small(choice / 7 % 3));
+                let initial = small(choice % 4) + 1;
+                let last = small(choice / 7 % 3);
                 let lingers = Duration::from_micros(if last > 0 { choice % 900 } else { 0 });
                 match level.arrive(
                     choice % 13,

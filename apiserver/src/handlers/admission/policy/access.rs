@@ -98,10 +98,8 @@ fn check_binding(review: &PluginRequest<'_>, object: &Tree, policies: &str) -> R
     let Some(reference) = tree::at(object, "spec.paramRef") else {
         return Ok(());
     };
-    let (name, policy_name) = (
-        tree::str_at(reference, "name"),
-        tree::str_at(object, "spec.policyName"),
-    );
+    let name = tree::str_at(reference, "name");
+    let policy_name = tree::str_at(object, "spec.policyName");
     let policy = review.objects().get(GROUP, policies, "", policy_name);
     let kind = policy
         .as_ref()

@@ -73,7 +73,8 @@ impl MatchResources {
         object: &Tree,
         old: Option<&Tree>,
     ) -> ApiResult<Option<&'a ServedKind>> {
-        let (target, name) = (&write.target, form::name(write, object));
+        let target = &write.target;
+        let name = form::name(write, object);
         let find = |rules: &[NamedRule]| {
             let rules = rules
                 .iter()

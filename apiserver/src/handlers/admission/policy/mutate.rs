@@ -273,7 +273,8 @@ fn operations(value: &CelValue<'_>) -> Result<Tree, String> {
     let CelValue::List(list) = value else {
         return Err("type mismatch: JSONPatchType.expression should evaluate to array".to_owned());
     };
-    let (mut operations, mut growth) = (Vec::new(), TreeBudget::new(GROWTH));
+    let mut operations = Vec::new();
+    let mut growth = TreeBudget::new(GROWTH);
     for item in list.iter() {
         let item = item.map_err(|error| error.to_string())?;
         let CelValue::Struct(patch) = &item else {

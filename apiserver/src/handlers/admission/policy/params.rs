@@ -96,7 +96,9 @@ impl ParamKind {
         else {
             return Ok(stored);
         };
-        let (key, defined_at, codec) = (stored.object.key.clone(), kind.defined_at, target.cluster.codec);
+        let key = stored.object.key.clone();
+        let defined_at = kind.defined_at;
+        let codec = target.cluster.codec;
         let is_current =
             |known: &&ParamConversion| Arc::ptr_eq(&known.stored, &stored) && known.defined_at == defined_at;
         let known = self
@@ -216,7 +218,10 @@ pub(super) fn collect(
     converted: Option<&Result<Vec<Tree>, String>>,
     target: &WriteTarget<'_>,
 ) -> Result<Vec<Option<Tree>>, String> {
-    let (Some(kind), Some(reference)) = (kind, reference) else {
+    let Some(kind) = kind else {
+        return Ok(vec![None]);
+    };
+    let Some(reference) = reference else {
         return Ok(vec![None]);
     };
     match converted {

@@ -112,7 +112,10 @@ impl PolicySource {
 impl PolicyIndex {
     fn read(plurals: [&str; 2], cluster: &AdmissionContext<'_>, view: &View, known: &Self) -> Self {
         let [policies, bindings] = plurals.map(|plural| cluster.catalog.find(super::GROUP, "v1", plural));
-        let (Some(policies), Some(kind)) = (policies, bindings) else {
+        let Some(policies) = policies else {
+            return Self::default();
+        };
+        let Some(kind) = bindings else {
             return Self::default();
         };
         let read_binding = |entry: &Arc<Entry>| {

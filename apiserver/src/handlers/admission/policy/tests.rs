@@ -211,11 +211,9 @@ async fn the_audit_log_gets_annotations_of_accepted_writes() {
     assert_eq!(server.ask("PATCH", &binding, audit).await.0, 200);
 
     let state = &server.0.inner;
-    let (catalog, notes, user) = (
-        state.catalog(),
-        ReviewNotes::default(),
-        UserInfo::authenticated("una", &[]),
-    );
+    let catalog = state.catalog();
+    let notes = ReviewNotes::default();
+    let user = UserInfo::authenticated("una", &[]);
     let write = ReviewedWrite {
         target: WriteTarget {
             kind: catalog.find("", "v1", "configmaps").expect("a served kind"),
@@ -249,7 +247,8 @@ async fn unchanged_policies_are_not_compiled_again() {
     let server = Server::start().await;
     let validations = || json!({"validations": [{"expression": "true"}]});
     let state = &server.0.inner;
-    let (catalog, policies) = (state.catalog(), AdmissionPolicies::default());
+    let catalog = state.catalog();
+    let policies = AdmissionPolicies::default();
     let cluster = cluster(state, &catalog);
     assert!(
         policies.validating.current(&cluster).is_none(),

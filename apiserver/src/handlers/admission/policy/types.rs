@@ -77,7 +77,8 @@ fn kinds<'a>(catalog: &'a Catalog, policy: &Tree) -> Vec<&'a Arc<ServedKind>> {
     let mut found = BTreeMap::new();
     for rule in tree::list_at(policy, "spec.matchConstraints.resourceRules") {
         let texts = |name: &str| tree::strings_at(rule, name);
-        let (groups, versions) = (texts("apiGroups"), texts("apiVersions"));
+        let groups = texts("apiGroups");
+        let versions = texts("apiVersions");
         if groups.iter().chain(&versions).any(|text| text.contains('*')) {
             continue;
         }

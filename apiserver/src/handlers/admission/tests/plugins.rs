@@ -61,7 +61,8 @@ impl Server {
 
     /// Stores an object without a namespace that admission would refuse.
     async fn store(&self, group: &str, plural: &str, object: &Tree) {
-        let (state, catalog) = (&self.0.inner, self.0.inner.catalog());
+        let state = &self.0.inner;
+        let catalog = self.0.inner.catalog();
         let kind = catalog.find(group, "v1", plural).unwrap();
         let key = Key::new(&*kind.stored_as, "", object["metadata"]["name"].as_str().unwrap());
         let operations = vec![WriteOperation::Put(
@@ -230,7 +231,8 @@ async fn pod_groups_need_their_template_and_get_a_finalizer_like_attributes_clas
         .set(json!({"feature-gates": "GenericWorkload=true,GangScheduling=true"}))
         .await;
     let base = "/apis/scheduling.k8s.io/v1alpha2/namespaces/default";
-    let (groups, policy) = (format!("{base}/podgroups"), json!({"basic": {}}));
+    let groups = format!("{base}/podgroups");
+    let policy = json!({"basic": {}});
     let group = |template: &str| {
         let reference = json!({"workload": {"workloadName": "w", "podGroupTemplateName": template}});
         json!({"metadata": {"generateName": "g-"}, "spec": {"podGroupTemplateRef": reference, "schedulingPolicy": policy}})
@@ -303,7 +305,8 @@ async fn a_pod_waits_for_the_default_account_of_a_new_namespace() {
 
 #[tokio::test]
 async fn a_file_requires_quotas_also_in_namespaces_that_have_none() {
-    let (server, folder) = (Server::start().await, tempfile::tempdir().unwrap());
+    let server = Server::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let limited = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ResourceQuotaConfiguration",
         "limitedResources": [{"resource": "pods", "matchContains": ["limits.cpu"]}]});
     let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration",
@@ -321,7 +324,8 @@ async fn a_file_requires_quotas_also_in_namespaces_that_have_none() {
             "insufficient quota to consume: limits.cpu",
         )
         .await;
-    let (quotas, hard) = (format!("{CORE}/resourcequotas"), json!({"limits.cpu": "1"}));
+    let quotas = format!("{CORE}/resourcequotas");
+    let hard = json!({"limits.cpu": "1"});
     server
         .create(
             &quotas,
@@ -339,10 +343,8 @@ async fn a_file_requires_quotas_also_in_namespaces_that_have_none() {
 
 #[tokio::test]
 async fn stored_invalid_labels_of_pod_security_stop_no_update_and_are_audited() {
-    let (mut config, folder) = (
-        ApiServerConfig::new(ServiceAccountSigner::generate()),
-        tempfile::tempdir().unwrap(),
-    );
+    let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
+    let folder = tempfile::tempdir().unwrap();
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata, resources: [{resources: [pods]}]}]}";
     let log = folder.path().join("audit.log");
     config.audit = Some(Auditor::open(Some(policy), &log, AuditLimits::default()).unwrap());

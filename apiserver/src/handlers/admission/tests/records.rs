@@ -47,10 +47,8 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         .await
         .0
     };
-    let (label, note) = (
-        json!({"kontiki.local/manifest": "true"}),
-        json!({"annotations": {"a": "b"}}),
-    );
+    let label = json!({"kontiki.local/manifest": "true"});
+    let note = json!({"annotations": {"a": "b"}});
     for (collection, name, labels) in [
         (MAPS, "manifest-shop-yaml-0123456789ab", json!({})),
         (MAPS, "labelled", label.clone()),
@@ -69,10 +67,8 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         (LEASES, "kontiki-invitation-a", json!({})),
         (LEASES, "kontiki-token-a", json!({})),
     ] {
-        let (object, path) = (
-            json!({"metadata": {"name": name, "labels": labels}}),
-            format!("{collection}/{name}"),
-        );
+        let object = json!({"metadata": {"name": name, "labels": labels}});
+        let path = format!("{collection}/{name}");
         assert_eq!(code("writer", "POST", collection, &object).await, 403, "{path}");
         let mut restored = object.clone();
         restored["metadata"]["labels"]["velero.io/restore-name"] = json!("all");
@@ -103,7 +99,8 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
             expected
         );
     }
-    let (record, own) = (format!("{MAPS}/labelled"), format!("{MAPS}/manifest-of-an-app"));
+    let record = format!("{MAPS}/labelled");
+    let own = format!("{MAPS}/manifest-of-an-app");
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "1"});
     for (method, path, body, expected) in [
         ("PATCH", &*record, json!({"data": {"record": "{}"}}), 403),

@@ -99,7 +99,8 @@ struct WebhookPods<'a> {
 impl WebhookPods<'_> {
     /// Whether one of the pods cannot start without this write.
     fn need(&self, write: &ReviewedWrite<'_>, object: &Tree) -> bool {
-        let (resource, name) = (&write.target.kind.resource, tree::str_at(object, "metadata.name"));
+        let resource = &write.target.kind.resource;
+        let name = tree::str_at(object, "metadata.name");
         let is_component = is_component(write);
         match (
             resource.group.as_str(),

@@ -111,7 +111,10 @@ async fn convert(
     kind: &ServedKind,
     entries: &[Arc<Entry>],
 ) -> ApiResult<Vec<Arc<Entry>>> {
-    let (Some(translation), Some(custom)) = (&kind.translation, &kind.custom) else {
+    let Some(translation) = &kind.translation else {
+        return Ok(entries.to_vec());
+    };
+    let Some(custom) = &kind.custom else {
         return Ok(entries.to_vec());
     };
     let read = |entry: &Arc<Entry>| {

@@ -63,7 +63,8 @@ pub(super) fn accept(
         tree::str_at(first, "kind")
     );
     let answer = answer.map_err(|why| format!("{called} failed: {why}"))?;
-    let (wanted, count) = (objects.len(), answer.len());
+    let wanted = objects.len();
+    let count = answer.len();
     if count != wanted {
         return Err(format!("{called} returned {count} objects, expected {wanted}"));
     }
@@ -96,7 +97,8 @@ fn check_type(original: &Tree, converted: &Tree, api_version: &str) -> Result<()
             "invalid groupVersion (expected {api_version}, received {got})"
         ));
     }
-    let (expected, got) = (tree::str_at(original, "kind"), tree::str_at(converted, "kind"));
+    let expected = tree::str_at(original, "kind");
+    let got = tree::str_at(converted, "kind");
     if expected != got {
         return Err(format!("invalid kind (expected {expected}, received {got})"));
     }
@@ -106,7 +108,8 @@ fn check_type(original: &Tree, converted: &Tree, api_version: &str) -> Result<()
 fn check_identity(original: &Tree, converted: &Tree) -> Result<(), String> {
     for (field, word) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let path = format!("metadata.{field}");
-        let (expected, got) = (tree::str_at(original, &path), tree::str_at(converted, &path));
+        let expected = tree::str_at(original, &path);
+        let got = tree::str_at(converted, &path);
         if expected != got {
             return Err(format!("must have the same {word}: {expected} != {got}"));
         }

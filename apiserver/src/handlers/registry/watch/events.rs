@@ -63,10 +63,8 @@ impl WatchServer {
         }: PendingWatchEvent<'_>,
     ) -> ApiResult<Bytes> {
         let mut renderer = self.context.renderer(&self.kind, self.accepted)?;
-        let (is_table, first) = (
-            matches!(self.accepted.shape, ResponseShape::Table(_)),
-            self.first.load(Relaxed),
-        );
+        let is_table = matches!(self.accepted.shape, ResponseShape::Table(_));
+        let first = self.first.load(Relaxed);
         renderer.is_lean = self.is_lean;
         if is_table {
             // A watch lasts long: ages in tables refer to the time of the event.
@@ -89,7 +87,8 @@ impl WatchServer {
             include: renderer.include,
             second: renderer.now.as_second(),
         });
-        let (kind, accepted) = (self.kind.id, self.accepted);
+        let kind = self.kind.id;
+        let accepted = self.accepted;
         let key = FrameKey {
             revision: revision.0,
             word,

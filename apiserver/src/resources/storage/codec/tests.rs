@@ -62,7 +62,8 @@ fn edited(entry: &Entry, from: &str, to: &str) -> Entry {
 
 #[test]
 fn only_canonical_bytes_are_trusted() {
-    let (codec, kind) = (StorageCodec::new(None, false), pods());
+    let codec = StorageCodec::new(None, false);
+    let kind = pods();
     let own = stored(
         &codec,
         &json!({"metadata": {"name": "b"}, "spec": {"os": {"a": 1, "b": 2}}}),
@@ -107,7 +108,8 @@ fn only_canonical_bytes_are_trusted() {
 
 #[test]
 fn malformed_bytes_give_an_error_at_once() {
-    let (codec, kind) = (StorageCodec::new(None, false), pods());
+    let codec = StorageCodec::new(None, false);
+    let kind = pods();
     let own = stored(&codec, &json!({"metadata": {"labels": {"a": "b"}, "name": "b"}}));
     let entry = edited(&own, r#""a":"b""#, r#""a";"b""#);
     for _ in 0..2 {
@@ -121,7 +123,8 @@ fn malformed_bytes_give_an_error_at_once() {
 
 #[test]
 fn only_the_field_marks_a_deletion() {
-    let (codec, time) = (StorageCodec::new(None, false), "2026-01-01T00:00:00Z");
+    let codec = StorageCodec::new(None, false);
+    let time = "2026-01-01T00:00:00Z";
     let mark = json!({"deletionTimestamp": time});
     for (metadata, expected) in [
         (json!({"name": "b"}), None),
@@ -139,7 +142,8 @@ fn only_the_field_marks_a_deletion() {
 
 #[test]
 fn the_depth_of_an_unparsed_map_counts() {
-    let (codec, kind) = (StorageCodec::new(None, false), pods());
+    let codec = StorageCodec::new(None, false);
+    let kind = pods();
     for (levels, fits) in [(OBJECT.depth - 1, true), (OBJECT.depth, false)] {
         let spec = format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
         let mut tree = json!({"metadata": {"name": "b"}});

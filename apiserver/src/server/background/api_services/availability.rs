@@ -83,7 +83,10 @@ async fn note(server: &ApiServerState, service: &ApiService, condition: &Availab
     let catalog = server.catalog();
     let kind = catalog.find("apiregistration.k8s.io", "v1", "apiservices");
     let entry = server.store.view().find(RESOURCE, "", &service.name).cloned();
-    let (Some(kind), Some(entry)) = (kind, entry) else {
+    let Some(kind) = kind else {
+        return true;
+    };
+    let Some(entry) = entry else {
         return true;
     };
     let Ok(old) = server.codec.tree(kind, &entry, entry.revision) else {
@@ -159,7 +162,8 @@ fn unreachable(server: &ApiServerState, remote: &AggregatedServer) -> Option<Ava
         port,
         ..
     } = remote;
-    let (catalog, view) = (server.catalog(), server.store.view());
+    let catalog = server.catalog();
+    let view = server.store.view();
     let objects = StoredObjectView {
         codec: &server.codec,
         catalog: &catalog,

@@ -31,7 +31,8 @@ const LOOK: Duration = Duration::from_millis(200);
 
 /// Reads all APIServices, and starts to follow them.
 pub(super) fn start(server: &Arc<ApiServerState>) {
-    let (server, mut after) = (server.clone(), panics::contain(COMPONENT, "", || load(server)));
+    let mut after = panics::contain(COMPONENT, "", || load(server));
+    let server = server.clone();
     tokio::spawn(panics::retrying(COMPONENT, move || {
         run(server.clone(), after.take().unwrap_or_else(|| load(&server)))
     }));
@@ -43,7 +44,8 @@ pub(super) fn load(server: &ApiServerState) -> Revision {
 }
 
 fn load_after(server: &ApiServerState, known: &RegisteredApiServices) -> Revision {
-    let (catalog, view) = (server.catalog(), server.store.view());
+    let catalog = server.catalog();
+    let view = server.store.view();
     let Some(kind) = catalog.find("apiregistration.k8s.io", "v1", "apiservices") else {
         return view.revision();
     };
@@ -96,7 +98,8 @@ fn service(server: &ApiServerState, entry: &Entry, object: &Tree, known: Option<
 fn remote(server: &ApiServerState, object: &Tree, known: Option<&AggregatedServer>) -> AggregatedServer {
     let spec = tree::at(object, "spec").cloned().unwrap_or_default();
     let text = |path: &str| tree::str_at(&spec, path).to_owned();
-    let (namespace, service) = (text("service.namespace"), text("service.name"));
+    let namespace = text("service.namespace");
+    let service = text("service.name");
     let known = known.filter(|known| known.spec == spec);
     let connect = || {
         let bundle = STANDARD.decode(text("caBundle")).unwrap_or_default();
@@ -167,7 +170,8 @@ fn tend(server: &Arc<ApiServerState>, tended: &mut HashMap<Arc<str>, AbortOnDrop
     let registered = server.registered.load_full();
     tended.retain(|name, _| registered.remotes.iter().any(|service| service.name == *name));
     for service in &registered.remotes {
-        let (server, name) = (server.clone(), service.name.clone());
+        let server = server.clone();
+        let name = service.name.clone();
         let tending = panics::retrying(COMPONENT, move || tend_one(server.clone(), name.clone()));
         let start = || AbortOnDropHandle::new(tokio::spawn(tending));
         tended.entry(service.name.clone()).or_insert_with(start);

@@ -89,10 +89,8 @@ fn of_service(
     known: &HashMap<&str, &Tree>,
     named: &HashMap<(&str, &str), &Tree>,
 ) -> Vec<AddressRepair> {
-    let (namespace, name) = (
-        str_at(service, "metadata.namespace"),
-        str_at(service, "metadata.name"),
-    );
+    let namespace = str_at(service, "metadata.namespace");
+    let name = str_at(service, "metadata.name");
     let repair = |ip: String| {
         let family = family(&ip);
         let wrong = || {

@@ -95,9 +95,12 @@ impl WriterJournal {
 
     /// Records what the writers report, and passes each entry to `see`. Never returns.
     pub async fn follow(&self, history: HistoryRecorder, see: impl Fn(&HistoryEntry)) {
-        let (mut offset, mut began) = (0, 0);
+        let mut offset = 0;
+        let mut began = 0;
         loop {
-            let (looked, text, ended) = (history.now(), self.lines(offset), history.now());
+            let looked = history.now();
+            let text = self.lines(offset);
+            let ended = history.now();
             offset += text.len() as u64;
             let mut facts: Vec<HistoryFact> = text
                 .lines()

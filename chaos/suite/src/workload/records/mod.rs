@@ -135,7 +135,8 @@ impl RecordsWorkload {
 
     /// Makes a backup and inspects it. Returns whether both have completed.
     async fn back_up(&self, client: &mut WorkloadClient) -> bool {
-        let (backup, destination) = (client.unique(), self.destination());
+        let backup = client.unique();
+        let destination = self.destination();
         let exit = self
             .operate(
                 client,
@@ -150,7 +151,8 @@ impl RecordsWorkload {
             .expect("a completed backup names the time of its volumes")
             .to_string();
         self.last.send_replace(Some((backup, time.clone())));
-        let (began, is_read) = (client.history.now(), self.inspect(client, backup, &time).await);
+        let began = client.history.now();
+        let is_read = self.inspect(client, backup, &time).await;
         if is_read {
             client.history.since(
                 began,
@@ -207,7 +209,8 @@ impl RecordsWorkload {
     }
 
     async fn move_and_maybe_cancel(&self, client: &mut WorkloadClient) {
-        let (mut other, is_cancelled) = (client.fork(), client.random.below(4) == 0);
+        let mut other = client.fork();
+        let is_cancelled = client.random.below(4) == 0;
         let cancelling = async {
             if is_cancelled && other.goes_on(1_500).await {
                 let list = other.drive(WorkloadRequest::get(OPERATIONS)).await.body;
@@ -226,10 +229,8 @@ impl RecordsWorkload {
     }
 
     async fn move_away(&self, client: &mut WorkloadClient) -> bool {
-        let (nodes, holder) = (
-            client.until("/api/v1/nodes", |_| true).await,
-            self.writing.borrow().0.clone(),
-        );
+        let nodes = client.until("/api/v1/nodes", |_| true).await;
+        let holder = self.writing.borrow().0.clone();
         let others: Vec<&str> = items(&nodes)
             .iter()
             .map(name)
@@ -274,7 +275,8 @@ impl RecordsWorkload {
         client
             .history
             .since(began, EntryOutcome::Ok, HistoryFact::Settled);
-        let (now, mut writing) = (client.history.now(), self.writing.subscribe());
+        let now = client.history.now();
+        let mut writing = self.writing.subscribe();
         writing
             .wait_for(|(_, time)| *time > now)
             .await
@@ -288,7 +290,8 @@ impl RecordsWorkload {
         operation: VolumeSubcommand,
         words: &[&str],
     ) -> CommandExit {
-        let (began, exit) = (client.history.now(), self.command(client, words).await);
+        let began = client.history.now();
+        let exit = self.command(client, words).await;
         client
             .history
             .since(began, exit.outcome(), HistoryFact::Operated(operation));
@@ -297,10 +300,8 @@ impl RecordsWorkload {
 
     async fn command(&self, client: &mut WorkloadClient, words: &[&str]) -> CommandExit {
         client.move_on();
-        let (began, exit) = (
-            client.history.now(),
-            self.commands.run(client.server, words).await,
-        );
+        let began = client.history.now();
+        let exit = self.commands.run(client.server, words).await;
         client
             .history
             .since(began, exit.outcome(), HistoryFact::Request(exit.text.clone()));

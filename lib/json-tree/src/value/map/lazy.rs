@@ -161,7 +161,8 @@ impl<'a> LazyParser<'a> {
             span: self.span as u32,
             members: OnceLock::new(),
         };
-        (self.at, self.span) = (span.end as usize, span.next as usize);
+        self.at = span.end as usize;
+        self.span = span.next as usize;
         Some(Map(MapRepr::Lazy(Arc::new(lazy))))
     }
 
@@ -249,7 +250,8 @@ fn after_map(text: &str, at: usize, map: &Map) -> Option<usize> {
     if let Some(own) = map.text() {
         return text.as_bytes()[at..].starts_with(own).then_some(at + own.len());
     }
-    let (mut at, mut before) = (at, b'{');
+    let mut at = at;
+    let mut before = b'{';
     for (key, value) in map.members() {
         at = after(text, at, std::mem::replace(&mut before, b','))?;
         at = key

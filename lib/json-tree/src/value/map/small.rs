@@ -162,7 +162,8 @@ impl SmallMap {
     }
 
     pub(super) fn retain(&mut self, keeps: &mut dyn FnMut(&String, &mut Value) -> bool) {
-        let (places, mut at) = (Arc::make_mut(&mut self.places), 0);
+        let places = Arc::make_mut(&mut self.places);
+        let mut at = 0;
         // The map is valid after each step, in case `keeps` panics.
         while let rest @ [_, ..] = &mut places[at..usize::from(self.used)] {
             if keeps(&rest[0].0, &mut rest[0].1) {

@@ -16,10 +16,8 @@ pub fn read(
     reader: &mut AnnotationReader<'_>,
     prefers_https: bool,
 ) -> IngressAnnotations {
-    let (rewrite, uses_regex) = (
-        reader.parsed("rewrite-target", template::checked),
-        reader.flag("use-regex"),
-    );
+    let rewrite = reader.parsed("rewrite-target", template::checked);
+    let uses_regex = reader.flag("use-regex");
     let has_patterns = rewrite.is_some() || uses_regex == Some(true);
     let is_url = |target: &String| {
         ["http://", "https://", "$scheme"]
@@ -54,10 +52,8 @@ pub fn read(
     let protocol = reader
         .one_of("backend-protocol", &["HTTP", "HTTPS", "GRPC", "GRPCS"])
         .unwrap_or("HTTP");
-    let (client_auth, is_passthrough) = (
-        access::client_auth(context, reader),
-        reader.flag("ssl-passthrough") == Some(true),
-    );
+    let client_auth = access::client_auth(context, reader);
+    let is_passthrough = reader.flag("ssl-passthrough") == Some(true);
     if is_passthrough && (policy.access.needs_requests() || client_auth.is_some()) {
         reader.refuse(
             "ssl-passthrough",

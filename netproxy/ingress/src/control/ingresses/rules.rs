@@ -46,7 +46,9 @@ impl IngressCompiler<'_> {
         &mut self,
         certificates: &[CertificateConfig],
     ) -> Result<Vec<RouteConfig>, PlanProblem> {
-        let (spec, mut routes, mut hosts) = (&self.ingress.spec, Vec::new(), BTreeMap::new());
+        let spec = &self.ingress.spec;
+        let mut routes = Vec::new();
+        let mut hosts = BTreeMap::new();
         let mut secured: BTreeSet<&str> = certificates
             .iter()
             .flat_map(|found| found.hosts.iter().chain(&found.names))
@@ -102,7 +104,8 @@ impl IngressCompiler<'_> {
         &mut self,
         hosts: &BTreeMap<&str, HostOptions>,
     ) -> Result<Vec<RouteConfig>, PlanProblem> {
-        let (mut routes, mut positions) = (Vec::<RouteConfig>::new(), BTreeMap::new());
+        let mut routes = Vec::<RouteConfig>::new();
+        let mut positions = BTreeMap::new();
         for (host, options) in hosts {
             let key = (
                 options.redirects_to_https,
@@ -191,7 +194,8 @@ impl IngressCompiler<'_> {
     }
 
     fn rule(&mut self, host: &str, given: &Value, options: &HostOptions) -> Result<RouteRule, PlanProblem> {
-        let (path, kind) = (text(&given["path"]), text(&given["pathType"]));
+        let path = text(&given["path"]);
+        let kind = text(&given["pathType"]);
         let mut wanted = match kind {
             "Exact" => RouteMatch {
                 kind: PathKind::Exact,
@@ -214,7 +218,8 @@ impl IngressCompiler<'_> {
                 ..RouteRule::default()
             });
         }
-        let (backends, canary) = (vec![self.backend(&given["backend"])], self.canary(host, path));
+        let backends = vec![self.backend(&given["backend"])];
+        let canary = self.canary(host, path);
         let policy = &self.annotations.policy;
         let mut rule = RouteRule {
             backends,
@@ -235,7 +240,8 @@ impl IngressCompiler<'_> {
             match values::patterns::check(&source) {
                 Ok(()) => wanted.pattern = Some((source, path.len())),
                 Err(error) => {
-                    (rule.is_closed, wanted.is_partial) = (true, true);
+                    rule.is_closed = true;
+                    wanted.is_partial = true;
                     self.warn(("InvalidPath", format!("the path {path:.256} answers 503, because it is not a supported regular expression: {error}")));
                 }
             }

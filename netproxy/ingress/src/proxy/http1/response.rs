@@ -39,7 +39,8 @@ pub enum DecodedFrame {
 
 /// Whether the bytes after the first `examined` can end the first line of a head, or the head. This bounds the attempts to parse it.
 pub fn may_end_head(input: &[u8], examined: usize) -> bool {
-    let (old, new) = (&input[..examined], &input[examined.saturating_sub(2)..]);
+    let old = &input[..examined];
+    let new = &input[examined.saturating_sub(2)..];
     let mut lines = new.split(|byte| *byte == b'\n').skip(1).peekable();
     input.len() >= HEAD_BYTES_MAX
         || (lines.peek().is_some() && !old.contains(&b'\n'))
@@ -104,10 +105,8 @@ fn parse<'a>(
 
 /// The values share one copy of `text`, in which `lines` lie.
 fn header_map(text: &[u8], lines: &[httparse::Header<'_>]) -> io::Result<HeaderMap> {
-    let (copy, mut headers) = (
-        Bytes::copy_from_slice(text),
-        HeaderMap::with_capacity(lines.len() + 2),
-    );
+    let copy = Bytes::copy_from_slice(text);
+    let mut headers = HeaderMap::with_capacity(lines.len() + 2);
     for line in lines {
         let at = if line.value.is_empty() {
             0
@@ -123,8 +122,10 @@ fn header_map(text: &[u8], lines: &[httparse::Header<'_>]) -> io::Result<HeaderM
 
 /// How the body of a response ends, and whether another request may follow it.
 pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(BodyFraming, bool)> {
-    let (mut length, mut is_chunked, mut closes, mut stays) =
-        (None, false, false, response.version() == Version::HTTP_11);
+    let mut length = None;
+    let mut is_chunked = false;
+    let mut closes = false;
+    let mut stays = response.version() == Version::HTTP_11;
     for (name, value) in response.headers() {
         if name == CONTENT_LENGTH {
             let digits = value.to_str().ok().filter(|digits| !digits.starts_with('+'));
@@ -144,7 +145,8 @@ pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(BodyFram
             stays = stays || items(value).any(|item| item.eq_ignore_ascii_case(b"keep-alive"));
         }
     }
-    let (is_persistent, code) = (stays && !closes, response.status().as_u16());
+    let is_persistent = stays && !closes;
+    let code = response.status().as_u16();
     Ok(match length {
         _ if code == 101 => (BodyFraming::Length(0), false),
         // Backends that send a body with these do not always announce it.
@@ -211,7 +213,9 @@ impl BodyFraming {
 /// For the fuzzer: the body of a response with its trailers, and whether the connection stays usable, if the bytes arrive in
 /// pieces of this size.
 pub fn decode_response(text: &[u8], size: usize) -> Option<(String, bool)> {
-    let (mut input, mut state, mut body) = (BytesMut::new(), None, Vec::new());
+    let mut input = BytesMut::new();
+    let mut state = None;
+    let mut body = Vec::new();
     for piece in text.chunks(size) {
         let examined = input.len();
         input.extend_from_slice(piece);

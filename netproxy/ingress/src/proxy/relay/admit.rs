@@ -35,7 +35,8 @@ impl RoutedRequest<'_, '_> {
     }
 
     pub(super) async fn admit(&mut self) -> Result<Option<RequestPermit>, ProxyRefusal> {
-        let (access, running) = (&self.rule.policy.config.access, self.count()?);
+        let access = &self.rule.policy.config.access;
+        let running = self.count()?;
         // Only the authentication service can set these, also if it is not asked.
         for reserved in access.external.iter().flat_map(|auth| &auth.headers) {
             edit::remove_where(&mut self.head.headers, |name| {
@@ -77,11 +78,9 @@ impl RoutedRequest<'_, '_> {
 
     fn count(&self) -> Result<Option<RequestPermit>, ProxyRefusal> {
         let policy = &self.rule.policy;
-        let (access, limiter, client) = (
-            &policy.config.access,
-            &policy.tenant.limiter,
-            (policy.number, self.client.address),
-        );
+        let access = &policy.config.access;
+        let limiter = &policy.tenant.limiter;
+        let client = (policy.number, self.client.address);
         if access.unlimited.contains(self.client.address) {
             return Ok(None);
         }
@@ -95,7 +94,8 @@ impl RoutedRequest<'_, '_> {
     }
 
     async fn check_password(&mut self, auth: &BasicAuth) -> Result<(), ProxyRefusal> {
-        let (tenant, header) = (&self.rule.policy.tenant, self.head.headers.get(AUTHORIZATION));
+        let tenant = &self.rule.policy.tenant;
+        let header = self.head.headers.get(AUTHORIZATION);
         let checked = tenant
             .logins
             .check((self.effort, &tenant.name), auth, header)
@@ -151,36 +151,35 @@ impl RoutedRequest<'_, '_> {
     }
 
     async fn ask(&self, auth: &ExternalAuth) -> Option<Response<ProxyBody>> {
-        let (mut head, session) = (self.subrequest(auth)?, self.session);
-        let (owner, _charge) = (
-            (&self.rule.policy.tenant.name, self.hold),
-            self.hold.charge(head_bytes(&head)),
-        );
+        let mut head = self.subrequest(auth)?;
+        let session = self.session;
+        let owner = (&self.rule.policy.tenant.name, self.hold);
+        let _charge = self.hold.charge(head_bytes(&head));
         let through = (&*session.proxy, &*session.worker);
         if let Some(backend) = &self.rule.policy.authenticator {
             return forward::send(through, owner, backend, &head, ProxyBody::default()).await;
         }
-        let (table, place) = (&session.proxy.table, (&session.address, self.host));
+        let table = &session.proxy.table;
+        let place = (&session.address, self.host);
         let routed = &SelectedRule::find((table, self.effort), place, &head, PathReadings::Literal)
             .await
             .ok()?;
-        let (rule, matched) = (&*routed.rule, routed.matched());
+        let rule = &*routed.rule;
+        let matched = routed.matched();
         // Another namespace must not decide. Nor must an application that gets all paths and answers each with 200.
         let is_service = rule.policy.namespace == self.rule.policy.namespace
             && !(matched.path.is_empty()
                 || rule.config.is_closed
                 || rule.policy.config.access.authenticates());
         let backend = rule.backends.first().filter(|_| is_service)?;
-        let (
-            Self {
-                client,
-                host,
-                effort,
-                hold,
-                ..
-            },
-            added,
-        ) = (self, HeaderMap::new());
+        let Self {
+            client,
+            host,
+            effort,
+            hold,
+            ..
+        } = self;
+        let added = HeaderMap::new();
         RoutedRequest {
             session,
             client,

@@ -67,7 +67,8 @@ impl<'a> RoutedRequest<'a, '_> {
         upgrade: Option<ClientUpgrade>,
         running: Option<RequestPermit>,
     ) -> Result<Response<ProxyBody>, ProxyRefusal> {
-        let (policy, session) = (&self.rule.policy.config, self.session);
+        let policy = &self.rule.policy.config;
+        let session = self.session;
         let (backend, addresses) = self.select().await?;
         let mut upload =
             (!body.is_end_stream()).then(|| Box::new(RequestUpload::new(body, policy.body_bytes_max)));
@@ -129,7 +130,8 @@ impl<'a> RoutedRequest<'a, '_> {
 
     /// The endpoint in the client's cookie precedes the weights. A canary without endpoints gets no requests.
     async fn select(&mut self) -> Result<(&'a ActiveBackend, BackendAddresses), ProxyRefusal> {
-        let (rule, proxy) = (self.rule, &self.session.proxy);
+        let rule = self.rule;
+        let proxy = &self.session.proxy;
         let pinned = self.pinned().and_then(|wanted| {
             let mut backends = rule.backends.iter().chain(rule.canary.as_deref());
             backends.find_map(|backend| {
@@ -201,7 +203,8 @@ impl<'a> RoutedRequest<'a, '_> {
     }
 
     async fn until_late(&self, progress: Option<&UploadProgress>) {
-        let (policy, began) = (&self.rule.policy.config, Instant::now());
+        let policy = &self.rule.policy.config;
+        let began = Instant::now();
         // An upload may take longer while it makes progress, unless the rule limits the whole time.
         let ([sending, reading], progress) = match self.rule.config.timeout_ms {
             Some(0) => return std::future::pending().await,
@@ -241,21 +244,18 @@ impl<'a> RoutedRequest<'a, '_> {
             .iter()
             .filter(|(_, share, sequence)| sequence.is_next_in(*share))
         {
-            let (namespace, hold) = (
-                self.rule.policy.tenant.name.clone(),
-                self.session.proxy.mirrors.enter(self.hold.client(), None),
-            );
+            let namespace = self.rule.policy.tenant.name.clone();
+            let hold = self.session.proxy.mirrors.enter(self.hold.client(), None);
             hold.assign(&namespace);
             hold.take_slot();
-            let (charge, eviction) = (hold.charge(head_bytes(self.head)), hold.eviction().clone());
+            let charge = hold.charge(head_bytes(self.head));
+            let eviction = hold.eviction().clone();
             if eviction.is_cancelled() {
                 return;
             }
-            let (proxy, worker, backend) = (
-                self.session.proxy.clone(),
-                self.session.worker.clone(),
-                backend.clone(),
-            );
+            let proxy = self.session.proxy.clone();
+            let worker = self.session.worker.clone();
+            let backend = backend.clone();
             let body = upload
                 .as_deref_mut()
                 .map(|upload| upload.mirror(&hold))

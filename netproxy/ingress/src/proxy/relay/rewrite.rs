@@ -44,7 +44,8 @@ impl RoutedRequest<'_, '_> {
     }
 
     pub(super) fn rewrite(&mut self) -> Result<(), ProxyRefusal> {
-        let (rule, policy) = (&self.rule.config, &self.rule.policy.config);
+        let rule = &self.rule.config;
+        let policy = &self.rule.policy.config;
         let header = |text: String| HeaderValue::try_from(text).map_err(|_| NO_BACKEND);
         if let Some(prefix) = &policy.forwarded_prefix {
             let prefix = header(self.expand(prefix)?)?;
@@ -86,7 +87,8 @@ impl RoutedRequest<'_, '_> {
 
     /// Replaces the variables of a template. The parts of a path keep their escapes, and cannot add parameters to a query.
     pub(super) fn expand(&self, text: &str) -> Result<String, ProxyRefusal> {
-        let (uri, path) = (&self.head.uri, edit::merged(self.head.uri.path()));
+        let uri = &self.head.uri;
+        let path = edit::merged(self.head.uri.path());
         let expanded = template::expand(text, |name, out| match name {
             "args" => out.push_str(uri.query().unwrap_or_default()),
             "is_args" => out.extend(uri.query().map(|_| '?')),

@@ -413,11 +413,9 @@ async fn a_service_on_the_same_host_must_be_of_the_same_namespace() {
 #[tokio::test]
 async fn clients_need_a_certificate_of_the_authority() {
     let mut cluster = IngressFixture::start().await;
-    let (own, between, other) = (
-        Authority::new("own"),
-        cluster.authority.intermediate(),
-        Authority::new("other"),
-    );
+    let own = Authority::new("own");
+    let between = cluster.authority.intermediate();
+    let other = Authority::new("other");
     let revoked = rcgen::CertificateRevocationListParams {
         this_update: rcgen::date_time_ymd(2020, 1, 1),
         next_update: rcgen::date_time_ymd(2999, 1, 1),
@@ -491,7 +489,8 @@ async fn clients_need_a_certificate_of_the_authority() {
 
 #[tokio::test]
 async fn client_certificates_cover_the_whole_host_and_no_other() {
-    let (mut cluster, other) = (IngressFixture::start().await, Authority::new("other"));
+    let mut cluster = IngressFixture::start().await;
+    let other = Authority::new("other");
     cluster.secret("b/ca", &[("ca.crt", &other.0.pem())]);
     cluster.ingress("a/second", "x.example/second>web z.example/>web", "");
     cluster.ingress("a/i", "x.example/>web tls", "auth-tls-secret=tls");

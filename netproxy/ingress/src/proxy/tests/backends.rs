@@ -69,7 +69,8 @@ async fn is_used_again(
 
 #[tokio::test]
 async fn a_connection_with_unexpected_bytes_is_not_given_to_another_client() {
-    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
+    let mut cluster = IngressFixture::start().await;
+    let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
     for tls in [None, Some(&acceptor(&cluster.authority))] {
         cluster.ingress(
@@ -111,7 +112,8 @@ async fn a_connection_with_unexpected_bytes_is_not_given_to_another_client() {
 
 #[tokio::test]
 async fn a_stray_answer_of_an_authentication_service_admits_no_client() {
-    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
+    let mut cluster = IngressFixture::start().await;
+    let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>web", "auth-url=http://played.a.svc/");
     let mut kept = Vec::new();
@@ -129,7 +131,8 @@ async fn a_stray_answer_of_an_authentication_service_admits_no_client() {
 
 #[tokio::test]
 async fn bytes_show_before_the_runtime_has_seen_them_and_before_their_record_is_complete() {
-    let ((listener, address), tls) = (listen().await, acceptor(&Authority::new("root")));
+    let (listener, address) = listen().await;
+    let tls = acceptor(&Authority::new("root"));
     let (near, far) = tokio::try_join!(TcpStream::connect(address), listener.accept()).unwrap();
     let mut raw = std::net::TcpStream::from(far.0.as_fd().try_clone_to_owned().unwrap());
     raw.set_nodelay(true).unwrap();

@@ -49,10 +49,8 @@ impl Authority {
 
     /// A chain and its key, as in a Secret. The serial number is the name.
     pub fn issue(&self, name: &str) -> [String; 2] {
-        let (mut fields, key) = (
-            CertificateParams::new([name.to_owned()]).unwrap(),
-            KeyPair::generate().unwrap(),
-        );
+        let mut fields = CertificateParams::new([name.to_owned()]).unwrap();
+        let key = KeyPair::generate().unwrap();
         fields.distinguished_name.push(DnType::CommonName, name);
         fields.subject_alt_names.push(rcgen::SanType::URI(
             format!("spiffe://{name}").try_into().unwrap(),
@@ -96,10 +94,8 @@ impl IngressFixture {
             let address = cluster.backend(key).await;
             cluster.service(key, &[address]);
         }
-        let ([chain, key], root) = (
-            cluster.authority.issue("x.example"),
-            STANDARD.encode(cluster.authority.0.pem()),
-        );
+        let [chain, key] = cluster.authority.issue("x.example");
+        let root = STANDARD.encode(cluster.authority.0.pem());
         cluster.apply(&json!({"kind": "Secret", "metadata": metadata("a/tls"), "data": {"tls.crt": chain, "tls.key": key, "ca.crt": root}}));
         cluster
     }
@@ -170,7 +166,8 @@ impl IngressFixture {
 
     /// Starts a backend that answers with [`describe`].
     pub async fn backend(&self, name: &'static str) -> SocketAddr {
-        let ((listener, address), received) = (listen().await, self.received.clone());
+        let (listener, address) = listen().await;
+        let received = self.received.clone();
         let clients = crate::config::ClientAuth {
             authorities: self.authority.0.pem(),
             ..Default::default()
@@ -280,10 +277,8 @@ pub fn metadata(key: &str) -> Value {
 /// `; `, and a name without a prefix is one of ingress-nginx.
 pub fn ingress(key: &str, rules: &str, annotations: &str) -> Value {
     let rule = |(url, service): (&str, &str)| {
-        let ((host, path), backend) = (
-            url.split_at(url.find('/').unwrap()),
-            json!({"service": {"name": service, "port": {"number": 80}}}),
-        );
+        let (host, path) = url.split_at(url.find('/').unwrap());
+        let backend = json!({"service": {"name": service, "port": {"number": 80}}});
         json!({"host": host, "http": {"paths": [{"path": path, "pathType": "ImplementationSpecific", "backend": backend}]}})
     };
     let mut metadata = metadata(key);

@@ -7,7 +7,8 @@ use super::*;
 
 /// A cluster whose backend the test plays itself.
 async fn played() -> (IngressFixture, TcpListener) {
-    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
+    let mut cluster = IngressFixture::start().await;
+    let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played x.example/web>web", "");
     (cluster, listener)
@@ -77,10 +78,8 @@ async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others()
     let mut cluster = IngressFixture::start().await;
     cluster.set(json!({"ingress-proxy-protocol": "127.0.0.2"}));
     cluster.ingress("a/i", "x.example/>web tls", "");
-    let (line, binary) = (
-        b"PROXY TCP4 192.0.2.1 192.0.2.2 1 80\r\n".to_vec(),
-        |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat(),
-    );
+    let line = b"PROXY TCP4 192.0.2.1 192.0.2.2 1 80\r\n".to_vec();
+    let binary = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
     for (client, header, wanted) in [
         (2, line.clone(), "for=192.0.2.1\n"),
         (
@@ -205,7 +204,8 @@ async fn an_early_refusal_of_the_backend_reaches_a_client_that_is_still_sending(
 #[tokio::test]
 async fn a_connection_to_a_backend_is_used_again_only_after_a_clean_response() {
     let (cluster, listener) = played().await;
-    let (mut client, mut kept) = (cluster.connect(1, 0).await, None);
+    let mut client = cluster.connect(1, 0).await;
+    let mut kept = None;
     for (response, is_clean) in [
         ("Content-Length: 0||", true),
         ("Transfer-Encoding: chunked||0||", true),
@@ -285,10 +285,12 @@ async fn http2_carries_bodies_and_large_headers_of_both_kinds_of_backends() {
 #[tokio::test]
 async fn a_stopping_proxy_finishes_its_requests_and_serves_new_ones_meanwhile() {
     let (mut cluster, listener) = played().await;
-    let (idle, mut busy) = (cluster.connect(1, 0).await, cluster.connect(1, 0).await);
+    let idle = cluster.connect(1, 0).await;
+    let mut busy = cluster.connect(1, 0).await;
     write(&mut busy, "GET / HTTP/1.1|Host: x.example||").await;
     let (mut backend, _) = next_request(&listener).await;
-    let (proxy, listeners) = (cluster.proxy.clone(), std::mem::take(&mut cluster.listeners));
+    let proxy = cluster.proxy.clone();
+    let listeners = std::mem::take(&mut cluster.listeners);
     let draining =
         tokio::spawn(async move { proxy.drain.run(listeners, [Duration::from_secs(600); 2]).await });
     assert_eq!(rest(idle).await, "");

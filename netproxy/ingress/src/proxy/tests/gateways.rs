@@ -39,10 +39,8 @@ fn route(cluster: &mut IngressFixture, kind: &str, service: &str, mut rule: Valu
 
 #[tokio::test]
 async fn patterns_match_whole_paths_headers_parameters_and_methods() {
-    let (mut cluster, pattern) = (
-        gateway().await,
-        |value: &str| json!({"type": "RegularExpression", "name": "n", "value": value}),
-    );
+    let mut cluster = gateway().await;
+    let pattern = |value: &str| json!({"type": "RegularExpression", "name": "n", "value": value});
     let matches = json!([{"path": pattern("/v[0-9]+")}, {"headers": [pattern("a|b")]}, {"queryParams": [pattern("c+")]}]);
     expect(
         &route(&mut cluster, "HTTPRoute", "web", json!({"matches": matches})),
@@ -92,7 +90,8 @@ async fn cors_repeats_what_a_wildcard_allows() {
 
 #[tokio::test]
 async fn mirrors_get_their_share_with_bodies_and_delay_no_response() {
-    let (mut cluster, (_silent, address)) = (gateway().await, listen().await);
+    let mut cluster = gateway().await;
+    let (_silent, address) = listen().await;
     cluster.service("a/silent", &[address]);
     let mut filters = [("next", 50), ("silent", 100), ("web", 100)]
         .map(|(name, percent)| json!({"type": "RequestMirror", "requestMirror": {"backendRef": reference("Service", name), "percent": percent}}));

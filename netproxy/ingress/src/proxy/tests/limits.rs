@@ -54,11 +54,9 @@ async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
         ""
     );
     cluster.ingress("b/i", "y.example/(.*)>web", "rewrite-target=/$1");
-    let (turns, path, taken) = (
-        &cluster.proxy.turns,
-        format!("/{}", letters(30_000)),
-        all_turns(&cluster),
-    );
+    let turns = &cluster.proxy.turns;
+    let path = format!("/{}", letters(30_000));
+    let taken = all_turns(&cluster);
     let waiting = tokio::spawn(exchange(cluster.connect(1, 0).await, path.clone().leak()));
     let mut leaving = cluster.connect(1, 0).await;
     send(&mut leaving, &message(&path)).await;
@@ -96,7 +94,8 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
     slow["spec"]["tls"][0]["hosts"] = json!(["y.example"]);
     cluster.apply(&slow);
     cluster.ingress("a/i", "x.example/>web tls", "");
-    let (turns, taken) = (&cluster.proxy.turns, all_turns(&cluster));
+    let turns = &cluster.proxy.turns;
+    let taken = all_turns(&cluster);
     let opening = tokio::spawn(secure(cluster.connect(1, 1).await, "y.example", None));
     until(|| turns.count() == taken.len() + 1).await;
     expect(
@@ -127,10 +126,8 @@ async fn the_pattern_of_a_canary_and_the_expansion_of_a_template_have_limits() {
         "x.example/>next",
         "canary=true; canary-by-header=Try; canary-by-header-pattern=a.{1000}.{1000}c",
     );
-    let (header, path) = (
-        format!("/|Try: {}", letters(100_000)),
-        format!("/{}", letters(20_000)),
-    );
+    let header = format!("/|Try: {}", letters(100_000));
+    let path = format!("/{}", letters(20_000));
     cluster
         .check(&[
             ("/|Try: a", "from a/web"),
@@ -143,14 +140,16 @@ async fn the_pattern_of_a_canary_and_the_expansion_of_a_template_have_limits() {
 #[tokio::test]
 async fn clients_that_do_not_read_and_heads_that_do_not_end_leave_memory_for_others() {
     const ROOM: usize = 2 << 20;
-    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
+    let mut cluster = IngressFixture::start().await;
+    let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played", "");
     cluster.ingress("b/i", "y.example/>web", "");
     cluster.proxy.room.limit_bytes(ROOM);
     let mut patient = cluster.connect(1, 0).await;
     send(&mut patient, "GET / HTTP/1.1|Host: y.example|Connection: close|").await;
-    let (mut clients, mut backends) = (Vec::new(), tokio::task::JoinSet::new());
+    let mut clients = Vec::new();
+    let mut backends = tokio::task::JoinSet::new();
     for number in 0..30 {
         let mut client = cluster.connect(2 + number, 0).await;
         send(&mut client, "GET / HTTP/1.1|Host: x.example||").await;
@@ -205,7 +204,8 @@ async fn a_namespace_whose_backend_does_not_answer_leaves_slots_for_others() {
 
 #[tokio::test]
 async fn large_heads_pass_in_both_directions() {
-    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
+    let mut cluster = IngressFixture::start().await;
+    let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played", "");
     let lines = |count| {

@@ -39,7 +39,8 @@ async fn play(
         message(request)
     };
     client.write_all(request.as_bytes()).await.unwrap();
-    let (mut received, mut response) = (String::new(), std::pin::pin!(rest(client)));
+    let mut received = String::new();
+    let mut response = std::pin::pin!(rest(client));
     loop {
         let (mut stream, _) = tokio::select! {
             response = &mut response => return response + &received,
@@ -55,7 +56,8 @@ async fn play(
 
 #[tokio::test]
 async fn the_proxy_answers_as_the_table_says() {
-    let (mut cluster, (played, address)) = (IngressFixture::start().await, listen().await);
+    let mut cluster = IngressFixture::start().await;
+    let (played, address) = listen().await;
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "/>web /app/>next /played/>played", "");
     for row in rows() {
@@ -69,11 +71,9 @@ async fn the_proxy_answers_as_the_table_says() {
 
 #[tokio::test]
 async fn nginx_answers_as_the_table_says() {
-    let (cluster, (played, address), folder) = (
-        IngressFixture::start().await,
-        listen().await,
-        tempfile::tempdir().unwrap(),
-    );
+    let cluster = IngressFixture::start().await;
+    let (played, address) = listen().await;
+    let folder = tempfile::tempdir().unwrap();
     let backends = [
         ("/", cluster.backend("a/web").await),
         ("/app/", cluster.backend("a/next").await),

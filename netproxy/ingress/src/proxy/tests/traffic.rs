@@ -7,7 +7,8 @@ const ROOT: &str = "x.example/>web";
 
 #[tokio::test]
 async fn requests_are_redirected_and_rewritten() {
-    let (mut cluster, secured) = (IngressFixture::start().await, "x.example/>web y.example/>web tls");
+    let mut cluster = IngressFixture::start().await;
+    let secured = "x.example/>web y.example/>web tls";
     for (rules, annotations, request, wanted) in [
         (
             secured,
@@ -153,8 +154,9 @@ async fn bodies_are_limited_however_they_are_sent() {
 /// The helper that reads a response gives up before the default limits are reached.
 #[tokio::test]
 async fn backends_and_uploads_have_the_time_of_the_annotations() {
-    let (mut cluster, (pausing, first), (_silent, second)) =
-        (IngressFixture::start().await, listen().await, listen().await);
+    let mut cluster = IngressFixture::start().await;
+    let (pausing, first) = listen().await;
+    let (_silent, second) = listen().await;
     cluster.service("a/pausing", &[first]);
     cluster.service("a/silent", &[second]);
     cluster.ingress(
@@ -432,10 +434,8 @@ async fn external_names_need_the_setting_and_never_lead_to_the_node() {
             ["200|from outside", "200"],
         ),
     ] {
-        let (port, secure) = (
-            cluster.backend("outside").await.port(),
-            cluster.backend("a/secure").await.port(),
-        );
+        let port = cluster.backend("outside").await.port();
+        let secure = cluster.backend("a/secure").await.port();
         let external = |name: &str, port: u16| {
             let spec = json!({"type": "ExternalName", "externalName": name, "ports": [{"port": 80, "targetPort": port, "protocol": "TCP"}]});
             json!({"kind": "Service", "metadata": metadata("a/outside"), "spec": spec})

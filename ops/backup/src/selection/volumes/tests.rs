@@ -99,7 +99,8 @@ fn plan_after(
     selection: &RestoreSelection,
     [then, deleted, now]: [&[Stored]; 3],
 ) -> Result<SelectionPlan, Failure> {
-    let (now, then) = (view(now), view(then));
+    let now = view(now);
+    let then = view(then);
     let states = RestoreStates {
         now: &now,
         then: &then,
@@ -225,10 +226,8 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
     let set = (Key::new("statefulsets.apps", "shop", "db"), set);
     let [gone, present, other] =
         ["data-db-0", "data-db-1", "data-db-other"].map(|name| (Key::new(CLAIMS, "shop", name), json!({})));
-    let (then, now) = (
-        view(&[set.clone(), gone.clone(), present.clone(), other]),
-        view(&[present]),
-    );
+    let then = view(&[set.clone(), gone.clone(), present.clone(), other]);
+    let now = view(&[present]);
     let states = RestoreStates {
         now: &now,
         then: &then,

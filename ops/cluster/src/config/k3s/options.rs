@@ -82,7 +82,8 @@ impl K3sOptions {
 
     /// Merges the contents of files. A later key replaces an earlier one, unless it ends with `+`.
     pub(super) fn of_mappings(mappings: &[Value]) -> Self {
-        let (mut merged, mut options) = (BTreeMap::<&str, Vec<String>>::new(), Self::default());
+        let mut merged = BTreeMap::<&str, Vec<String>>::new();
+        let mut options = Self::default();
         for (key, value) in mappings.iter().filter_map(Value::as_object).flatten() {
             let values = if value.is_null() {
                 Some(Vec::new())
@@ -109,7 +110,8 @@ impl K3sOptions {
         };
         let command = words.iter().position(|word| word == "server" || word == "agent");
         let words = words.iter().enumerate().filter(|(at, _)| Some(*at) != command);
-        let (mut words, mut options) = (words.map(|(_, word)| word.as_str()).peekable(), Self::default());
+        let mut words = words.map(|(_, word)| word.as_str()).peekable();
+        let mut options = Self::default();
         while let Some(word) = words.next() {
             if !is_flag(word) {
                 continue;
@@ -179,7 +181,8 @@ impl K3sOptions {
 
     /// The value that is in effect. Those of a repeatable flag are joined with commas.
     pub fn value(&self, key: &str) -> Option<String> {
-        let (values, name) = (self.values.get(key)?, key.rsplit(':').next()?);
+        let values = self.values.get(key)?;
+        let name = key.rsplit(':').next()?;
         let value = if has_word(REPEATABLE, name) {
             values.join(",")
         } else {
@@ -215,7 +218,8 @@ fn additions(folder: &Path) -> io::Result<Vec<PathBuf>> {
 /// The first document of a file, with one mapping for each key, because k3s accepts a key more than once and follows their
 /// order. A document that cannot be divided so, such as one with anchors, is one mapping.
 fn mappings(text: &str) -> Result<Vec<Value>, String> {
-    let (text, mut parts) = (text.trim_start_matches('\u{feff}'), Vec::<String>::new());
+    let text = text.trim_start_matches('\u{feff}');
+    let mut parts = Vec::<String>::new();
     for line in text.lines() {
         match parts.last_mut() {
             Some(_) if line.starts_with("---") => break,

@@ -109,7 +109,8 @@ impl ServerKeys {
     /// Gives an order, and merges the answers of all servers.
     async fn order(&self, client: &Client, order: &PruneRequest) -> Result<KeyUses, Failure> {
         let sealed = carrier(&self.dir)?.seal(BOND, json!(order).to_string().as_bytes(), &mut OsRandom);
-        let (order, began) = (STANDARD.encode(sealed), Instant::now());
+        let order = STANDARD.encode(sealed);
+        let began = Instant::now();
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": {"order": order}});
         client
             .apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object)
@@ -117,7 +118,9 @@ impl ServerKeys {
             .map_err(unavailable)?;
         loop {
             let data = read(client).await?;
-            let (mut merged, mut late, mut is_whole) = (KeyUses::new(), Vec::new(), true);
+            let mut merged = KeyUses::new();
+            let mut late = Vec::new();
+            let mut is_whole = true;
             for member in self.store.servers() {
                 match answer(&data, member.id)
                     .filter(|answer| answer.order == order)
@@ -173,7 +176,8 @@ impl ServerKeys {
         let Some(own) = self.store.own_member().filter(|_| is_there) else {
             return Ok(());
         };
-        let (data, carrier) = (read(client).await?, carrier(&self.dir)?);
+        let data = read(client).await?;
+        let carrier = carrier(&self.dir)?;
         let text = data["order"].as_str().unwrap_or_default();
         let plain = STANDARD
             .decode(text)
@@ -201,7 +205,8 @@ impl ServerKeys {
             // The next start begins with this snapshot, and needs the keys of its objects.
             self.store.snapshot().await.step("cannot write a snapshot")?;
         }
-        let (keys, backups) = (self.clone(), backups.clone());
+        let keys = self.clone();
+        let backups = backups.clone();
         let carrying = tokio::task::spawn_blocking(move || {
             let directory = request::BackupReport::of(&backups, &keys.dir)
                 .directory
@@ -229,10 +234,8 @@ impl ServerKeys {
             .skip(1)
             .map(|id| (id, Vec::new()))
             .collect();
-        let (ids, address) = (
-            Vec::from_iter(needs.keys().cloned()),
-            self.store.own_member().map(|own| own.address),
-        );
+        let ids = Vec::from_iter(needs.keys().cloned());
+        let address = self.store.own_member().map(|own| own.address);
         let server = format!("server {}", address.unwrap_or_default());
         if !ids.is_empty() {
             let in_backups = backups.map(|dir| in_backups(dir, &self.store.view(), &ids, &server));
@@ -312,7 +315,8 @@ fn in_history(store: &Store, server: &str) -> io::Result<KeyUses> {
 /// A backup that cannot be read may need every key.
 fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses {
     let searched = || -> Result<KeyUses, Failure> {
-        let (cluster, mut names) = (folder::cluster_of(view), KeyUses::new());
+        let cluster = folder::cluster_of(view);
+        let mut names = KeyUses::new();
         for backup in folder::list(dir)?
             .into_iter()
             .filter(|backup| backup.cluster == cluster)
@@ -335,10 +339,12 @@ fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses 
         }
         Ok(names)
     };
-    let (dir, need) = (dir.display(), |id, text| (id, vec![text]));
+    let dir = dir.display();
+    let need = |id, text| (id, vec![text]);
     match searched() {
         Ok(names) => KeyUses::from_iter(names.into_iter().map(|(id, names)| {
-            let (count, last) = (names.len(), names.last().cloned().unwrap_or_default());
+            let count = names.len();
+            let last = names.last().cloned().unwrap_or_default();
             need(id, format!("{count} backups in {dir} of {server}, up to {last}"))
         })),
         Err(failure) => KeyUses::from_iter(ids.iter().map(|id| {
@@ -354,7 +360,8 @@ fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses 
 fn marked(mut file: impl Read, ids: &[String]) -> io::Result<Vec<String>> {
     let marks: Vec<String> = ids.iter().map(|id| Keyring::mark(id)).collect();
     let overlap = marks.iter().map(String::len).max().unwrap_or_default();
-    let (mut is_found, mut chunk) = (vec![false; ids.len()], Vec::new());
+    let mut is_found = vec![false; ids.len()];
+    let mut chunk = Vec::new();
     while file.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
         let text = String::from_utf8_lossy(&chunk);
         is_found

@@ -50,7 +50,8 @@ pub(super) async fn of_authority(
     client: &Client,
     facts: &RotationFacts<'_>,
 ) -> Result<Vec<RotationDependent>, kube::Error> {
-    let (mut found, signing) = (Vec::new(), facts.lineage.signing.name());
+    let mut found = Vec::new();
+    let signing = facts.lineage.signing.name();
     each(client, "", |node: Node| found.extend(facts.node(&node, &signing))).await?;
     each(client, "metadata.name=kube-root-ca.crt", |map: ConfigMap| {
         found.extend(facts.root_map(&map))
@@ -68,7 +69,9 @@ pub(super) async fn of_token_key(
     client: &Client,
     facts: &RotationFacts<'_>,
 ) -> Result<Vec<RotationDependent>, kube::Error> {
-    let (mut found, mut is_ready, mut running) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut is_ready = BTreeMap::new();
+    let mut running = BTreeSet::new();
     each(client, "", |node: Node| {
         is_ready.insert(node.metadata.name.clone().unwrap_or_default(), ready(&node));
     })
@@ -128,10 +131,8 @@ impl RotationFacts<'_> {
         let signer =
             TokenSigningKey::id_in(std::str::from_utf8(&secret.data.as_ref()?.get("token")?.0).ok()?)?;
         let is_old = signer.is_empty() || self.lineage.trusted().skip(1).any(|old| old.id == signer);
-        let (namespace, name) = (
-            secret.metadata.namespace.as_deref()?,
-            secret.metadata.name.as_deref()?,
-        );
+        let namespace = secret.metadata.namespace.as_deref()?;
+        let name = secret.metadata.name.as_deref()?;
         is_old.then(|| RotationDependent {
             name: format!("secret {namespace}/{name}"),
             why: format!(
@@ -142,7 +143,8 @@ impl RotationFacts<'_> {
     }
 
     fn pod(&self, pod: &Pod, is_ready: &BTreeMap<String, bool>) -> Option<RotationDependent> {
-        let (spec, created) = (pod.spec.as_ref()?, pod.metadata.creation_timestamp.as_ref()?.0);
+        let spec = pod.spec.as_ref()?;
+        let created = pod.metadata.creation_timestamp.as_ref()?.0;
         let node = spec.node_name.as_ref().filter(|_| created <= self.tokens_since)?;
         let volumes = spec.volumes.iter().flatten();
         let sources = volumes
@@ -161,7 +163,8 @@ impl RotationFacts<'_> {
             }
             _ => format!("it may have a token of the old key, and its node {node} is not Ready"),
         };
-        let (namespace, name) = (pod.metadata.namespace.as_deref()?, pod.metadata.name.as_deref()?);
+        let namespace = pod.metadata.namespace.as_deref()?;
+        let name = pod.metadata.name.as_deref()?;
         Some(RotationDependent {
             name: format!("pod {namespace}/{name}"),
             why,
@@ -199,7 +202,8 @@ where
         metadata: k8s::k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta,
         items: Vec<K>,
     }
-    let (path, mut next) = (ResourceType::of::<K>().path("", "", ""), String::new());
+    let path = ResourceType::of::<K>().path("", "", "");
+    let mut next = String::new();
     let encoded = |text: &str| percent::encode(text, percent::EVERYTHING);
     loop {
         let query = format!(

@@ -18,11 +18,9 @@ pub(super) async fn all(client: &Client, succession: &SigningLineages) -> Result
     let SigningLineages {
         cluster, front_proxy, ..
     } = succession;
-    let (maps, secrets, bundle) = (
-        ResourceType::of::<ConfigMap>(),
-        ResourceType::of::<Secret>(),
-        cluster.bundle(),
-    );
+    let maps = ResourceType::of::<ConfigMap>();
+    let secrets = ResourceType::of::<Secret>();
+    let bundle = cluster.bundle();
     let nodes = |_: &Value| json!({"ca.crt": bundle, LINKS: cluster.links()});
     let aggregated =
         |_: &Value| json!({"client-ca-file": bundle, "requestheader-client-ca-file": front_proxy.bundle()});

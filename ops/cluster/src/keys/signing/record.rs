@@ -248,10 +248,8 @@ impl RotationRecord {
         sightings: &[TimedCredentialUse],
         now: Timestamp,
     ) -> BTreeMap<String, Option<String>> {
-        let (new, former) = (
-            lineage.signing.name(),
-            Vec::from_iter(lineage.former().iter().map(KeyGeneration::name)),
-        );
+        let new = lineage.signing.name();
+        let former = Vec::from_iter(lineage.former().iter().map(KeyGeneration::name));
         let entry = |noted: &TimedCredentialUse| {
             let name: String = URL_SAFE_NO_PAD
                 .encode(&noted.sighting.client)
@@ -269,13 +267,11 @@ impl RotationRecord {
             .into_iter()
             .filter(|noted| !former.contains(&noted.sighting.signer))
         {
-            let (name, mut noted) = (
-                entry(noted),
-                TimedCredentialUse {
-                    used: None,
-                    ..noted.clone()
-                },
-            );
+            let name = entry(noted);
+            let mut noted = TimedCredentialUse {
+                used: None,
+                ..noted.clone()
+            };
             if let Some(known) = after.get(&name) {
                 noted.shown = noted.shown.max(known.shown);
                 noted.sighting.expires = noted.sighting.expires.max(known.sighting.expires);
@@ -328,7 +324,8 @@ pub(super) fn unavailable(error: &kube::Error) -> Failure {
 }
 
 async fn patch(client: &Client, data: Value) -> Result<(), Failure> {
-    let (maps, patch) = (ResourceType::of::<ConfigMap>(), json!({"data": data}));
+    let maps = ResourceType::of::<ConfigMap>();
+    let patch = json!({"data": data});
     let patched = client
         .patch(&maps, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
         .await;
@@ -388,8 +385,11 @@ mod tests {
 
     #[test]
     fn exported_keys_open_everything_but_the_authority_of_the_peers() {
-        let (keyring, before, cluster) = (Keyring::generate(&mut OsRandom), first("peers"), first("old"));
-        let (front_proxy, tokens) = (cluster.clone(), cluster.clone());
+        let keyring = Keyring::generate(&mut OsRandom);
+        let before = first("peers");
+        let cluster = first("old");
+        let front_proxy = cluster.clone();
+        let tokens = cluster.clone();
         let succession = SigningLineages {
             serial: 2,
             tokens_serial: 0,
@@ -450,7 +450,8 @@ mod tests {
 
     #[test]
     fn a_client_is_recorded_until_it_shows_a_new_credential_or_its_old_one_expires() {
-        let (lineage, mut record) = (switched(first("old")), RotationRecord::default());
+        let lineage = switched(first("old"));
+        let mut record = RotationRecord::default();
         let mut see = |seen: &[(&str, &str, i64)], now| see(&mut record, &lineage, seen, now);
         assert_eq!(
             see(&[("a", "old", 1), ("b", "old", 1), ("c", "new", 1)], 9),
@@ -467,7 +468,8 @@ mod tests {
 
     #[test]
     fn only_later_work_with_a_new_credential_removes_a_client() {
-        let (lineage, mut record) = (switched(first("old")), RotationRecord::default());
+        let lineage = switched(first("old"));
+        let mut record = RotationRecord::default();
         let mut see = |seen: &[(&str, &str, i64)]| see(&mut record, &lineage, seen, 9);
         assert_eq!(see(&[("a", "old", 1)]), ["a"]);
         assert_eq!(

@@ -116,7 +116,8 @@ impl SigningRotator {
         if self.current().await?.1.lineage(subject).phase() != RotationPhase::Switched {
             return Ok(());
         }
-        let (noun, command) = (subject.noun(), subject.command());
+        let noun = subject.noun();
+        let command = subject.command();
         Err(
             Failure::new(FailureCode::Conflict, "the rotation cannot be aborted")
                 .why(format!("the new {noun} already signs"))
@@ -128,7 +129,8 @@ impl SigningRotator {
         // The servers record what they have just seen, which includes the sender of this command.
         tokio::time::sleep(2 * SIGHTINGS_EVERY).await;
         let (record, state) = self.current().await?;
-        let (noun, command) = (subject.noun(), subject.command());
+        let noun = subject.noun();
+        let command = subject.command();
         if state.lineage(subject).phase() == RotationPhase::Trusted {
             return Err(
                 Failure::new(FailureCode::Conflict, format!("the old {noun} still signs"))
@@ -279,7 +281,8 @@ impl SigningRotator {
         record: &RotationRecord,
         state: &SigningKeys,
     ) -> Result<Vec<RotationDependent>, Failure> {
-        let (lineage, now) = (state.lineage(subject), Timestamp::now());
+        let lineage = state.lineage(subject);
+        let now = Timestamp::now();
         if lineage.phase() != RotationPhase::Switched {
             return Ok(Vec::new());
         }

@@ -81,7 +81,8 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         return Ok(CheckOutput::default());
     }
     let has_lost_node = !sources.nodes().await?.iter().all(is_ready);
-    let (mut of_namespace, mut findings) = (BTreeMap::<String, Vec<UnreadyPod>>::new(), Vec::new());
+    let mut of_namespace = BTreeMap::<String, Vec<UnreadyPod>>::new();
+    let mut findings = Vec::new();
     for (candidate, since) in outages(sources, candidates).await? {
         let is_due = has_lasted(Some(since), DOWN_GRACE, sources.now());
         if !is_due && !has_lost_node {
@@ -106,10 +107,8 @@ async fn outages(
     sources: &CheckSources,
     candidates: Vec<UnreadyWorkload>,
 ) -> Result<Vec<(UnreadyWorkload, Timestamp)>, CheckError> {
-    let (store, candidates) = (
-        sources.store.clone(),
-        in_turns(candidates, |candidate| &candidate.subject),
-    );
+    let store = sources.store.clone();
+    let candidates = in_turns(candidates, |candidate| &candidate.subject);
     let reading = tokio::task::spawn_blocking(move || {
         let mut history = store.past().reader();
         let dated = |candidate: UnreadyWorkload| {
@@ -140,7 +139,9 @@ impl UnreadyWorkload {
             &*metadata.namespace,
             &*metadata.name,
         );
-        let (mut outage, mut is_decided, mut changes) = (OutageSearch::default(), false, 0);
+        let mut outage = OutageSearch::default();
+        let mut is_decided = false;
+        let mut changes = 0;
         let mut earliest = Timestamp::from_microsecond(history.oldest().time_us).unwrap_or_default();
         history.changes_of(&key, &mut |change| {
             let decode = |entry: std::sync::Arc<raft_store::Entry>| {

@@ -66,7 +66,8 @@ impl RenewedBy {
 }
 
 pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -> Vec<HealthFinding> {
-    let (mut contents, mut findings) = (BTreeMap::new(), Vec::new());
+    let mut contents = BTreeMap::new();
+    let mut findings = Vec::new();
     let keys = BTreeSet::from_iter(uses.iter().map(|used| &used.secret));
     for key in keys.into_iter().take(SECRETS_MAX) {
         contents.insert(key, read(sources, key).await);
@@ -125,7 +126,8 @@ fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) 
     } else {
         renewer
     };
-    let (namespace, name) = (word(&used.secret.namespace), word(&used.secret.name));
+    let namespace = word(&used.secret.namespace);
+    let name = word(&used.secret.name);
     let fix = match renewer {
         RenewedBy::Person if content.problem.as_deref() == Some(MISSING) => {
             format!("kubectl -n {namespace} create secret tls {name} --cert FILE --key FILE")
@@ -230,10 +232,8 @@ mod tests {
     #[test]
     fn a_missing_secret_is_created_and_a_wrong_one_is_edited() {
         let metadata = ObjectMetadata::default();
-        let (about, secret) = (
-            FindingObject::new("ingress", &metadata),
-            ObjectKey::new("shop", "web"),
-        );
+        let about = FindingObject::new("ingress", &metadata);
+        let secret = ObjectKey::new("shop", "web");
         let used = CertificateUse {
             about,
             secret,
@@ -258,7 +258,8 @@ mod tests {
     #[test]
     fn a_certificate_is_named_before_it_expires_unless_its_renewal_is_not_due() {
         use RenewedBy::{Acme, CertManager, Person};
-        let (metadata, now) = (ObjectMetadata::default(), Timestamp::constant(1 << 30, 0));
+        let metadata = ObjectMetadata::default();
+        let now = Timestamp::constant(1 << 30, 0);
         let day = |days: i64| now + SignedDuration::from_hours(24 * days);
         // The first and the last day of the certificate, the finding, and whether ACME should have renewed it.
         for (renewer, from, until, expected, is_due) in [

@@ -24,7 +24,8 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     if claims.is_empty() {
         return Ok(CheckOutput::default());
     }
-    let (classes, mut findings) = (sources.list(&CLASSES, "", "", Some::<Value>).await?, Vec::new());
+    let classes = sources.list(&CLASSES, "", "", Some::<Value>).await?;
+    let mut findings = Vec::new();
     for claim @ UntypedObject {
         metadata,
         spec,

@@ -46,10 +46,8 @@ pub(super) async fn check_api_services(sources: &CheckSources) -> Result<CheckOu
                      status,
                      ..
                  }| {
-        let (about, available) = (
-            FindingObject::new("apiservice", &metadata),
-            condition(&status, "Available"),
-        );
+        let about = FindingObject::new("apiservice", &metadata);
+        let available = condition(&status, "Available");
         let since = metadata
             .creation_timestamp
             .max(time(&available["lastTransitionTime"]));
@@ -118,10 +116,8 @@ pub(super) async fn missing_backend(
         return Ok(None);
     }
     let key = ObjectKey::new(text(&reference["namespace"]), text(&reference["name"]));
-    let (port, backends) = (
-        reference["port"].as_u64().unwrap_or(443),
-        sources.backends().await?.get(&key).copied(),
-    );
+    let port = reference["port"].as_u64().unwrap_or(443);
+    let backends = sources.backends().await?.get(&key).copied();
     let why = match sources.services().await?.get(&key) {
         None => "does not exist".to_owned(),
         Some(service) if service.spec["type"] == "ExternalName" => return Ok(None),

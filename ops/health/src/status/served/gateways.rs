@@ -30,12 +30,14 @@ const ROUTES: [(&str, ResourceType); 3] = [
 ];
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
-    let (gateways, now) = (sources.list(&GATEWAYS, "", "", dated).await?, sources.now());
+    let gateways = sources.list(&GATEWAYS, "", "", dated).await?;
+    let now = sources.now();
     let own = |class: UntypedObject| {
         (class.spec["controllerName"] == ingress::CONTROLLER).then_some(class.metadata.name)
     };
-    let (classes, mut findings, mut uses) =
-        (sources.list(&CLASSES, "", "", own).await?, Vec::new(), Vec::new());
+    let classes = sources.list(&CLASSES, "", "", own).await?;
+    let mut findings = Vec::new();
+    let mut uses = Vec::new();
     for (gateway, changed) in gateways
         .iter()
         .filter(|(gateway, _)| !gateway.metadata.deleting())
@@ -62,10 +64,8 @@ fn of_gateway(
     changed: Option<Timestamp>,
     now: Timestamp,
 ) -> Option<HealthFinding> {
-    let (about, programmed) = (
-        FindingObject::new("gateway", metadata),
-        condition(status, "Programmed"),
-    );
+    let about = FindingObject::new("gateway", metadata);
+    let programmed = condition(status, "Programmed");
     let since = time(&programmed["lastTransitionTime"]);
     if programmed["reason"] == ingress::NO_LONGER_SERVED {
         let state = format!("is no longer served: {}", quoted(text(&programmed["message"])));

@@ -24,15 +24,14 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     if ingresses.is_empty() {
         return Ok(CheckOutput::default());
     }
-    let (classes, services) = (
-        sources.list(&CLASSES, "", "", Some::<UntypedObject>).await?,
-        sources.services().await?,
-    );
+    let classes = sources.list(&CLASSES, "", "", Some::<UntypedObject>).await?;
+    let services = sources.services().await?;
     let compiled = ingress::compiled(&controller_runtime::Client::new(sources.client.clone())).await;
     let compiled = compiled.map_err(|error| CheckError::of("the rules of Ingresses", &error))?;
     let served = BTreeSet::from_iter(compiled.iter().map(|compiled| compiled.ingress.clone()));
     let has_proxy = services.contains_key(&ObjectKey::new(INGRESS_NAMESPACE, "ingress"));
-    let (mut findings, mut uses) = (of_protection(&compiled), Vec::new());
+    let mut findings = of_protection(&compiled);
+    let mut uses = Vec::new();
     for (ingress, changed) in &ingresses {
         let is_served = served.contains(&ingress.metadata.key());
         // Without Kontiki's proxy, an address is that of another controller.
@@ -55,7 +54,8 @@ async fn unserved(
     classes: &[UntypedObject],
     is_served: bool,
 ) -> Option<HealthFinding> {
-    let (about, now) = (FindingObject::new("ingress", &ingress.metadata), sources.now());
+    let about = FindingObject::new("ingress", &ingress.metadata);
+    let now = sources.now();
     let foreign = ingress::foreign_because(ingress, classes.iter());
     if has_address(ingress) && (is_served || foreign.is_some()) {
         return None;

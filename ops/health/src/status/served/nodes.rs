@@ -35,7 +35,8 @@ pub(super) async fn check_leases(sources: &CheckSources) -> Result<CheckOutput, 
     if !sources.circumstances.clocks_agree {
         return Ok(CheckOutput::default());
     }
-    let (nodes, renewals) = (sources.nodes().await?, sources.renewals().await?);
+    let nodes = sources.nodes().await?;
+    let renewals = sources.renewals().await?;
     let ready = nodes.iter().filter(|node| is_ready(node) && !is_simulated(node));
     Ok(CheckOutput::of(ready.filter_map(|node| {
         of_lease(node, *renewals.get(&node.metadata.name)?, sources.now())
@@ -43,13 +44,11 @@ pub(super) async fn check_leases(sources: &CheckSources) -> Result<CheckOutput, 
 }
 
 fn judge(nodes: &[UntypedObject], now: Timestamp) -> CheckOutput {
-    let (mut outcome, mut unreported) = (
-        CheckOutput {
-            nodes: Some(nodes.len()),
-            ..CheckOutput::default()
-        },
-        Vec::new(),
-    );
+    let mut outcome = CheckOutput {
+        nodes: Some(nodes.len()),
+        ..CheckOutput::default()
+    };
+    let mut unreported = Vec::new();
     for node in nodes {
         let about = FindingObject::new("node", &node.metadata);
         let is_older = |grace| has_lasted(node.metadata.creation_timestamp, grace, now);

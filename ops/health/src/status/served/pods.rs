@@ -95,7 +95,8 @@ struct FailingContainer<'a> {
 }
 
 pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
-    let (mut outcome, mut unattached) = (CheckOutput::default(), None);
+    let mut outcome = CheckOutput::default();
+    let mut unattached = None;
     for pod in sources
         .list(&PODS, "", "status.phase=Pending", Some::<Pod>)
         .await?
@@ -147,7 +148,8 @@ pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput,
 
 /// The pods of a namespace that have not ended, each with the reason why it would not be ready.
 pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<Vec<UnreadyPod>, CheckError> {
-    let (nodes, mut all) = (sources.nodes().await?, Vec::new());
+    let nodes = sources.nodes().await?;
+    let mut all = Vec::new();
     let away = BTreeSet::from_iter(
         nodes
             .iter()
@@ -163,10 +165,8 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
         )
         .await?
     {
-        let (node, describe) = (
-            &pod.spec.node_name,
-            FindingObject::new("pod", &pod.metadata).describe(),
-        );
+        let node = &pod.spec.node_name;
+        let describe = FindingObject::new("pod", &pod.metadata).describe();
         let has_lost_node = away.contains(node);
         let (reason, fix) = match failure(&pod.status) {
             _ if has_lost_node => (
@@ -319,7 +319,8 @@ fn of_failure(
     let about = FindingObject::new("pod", &pod.metadata);
     let (name, fix) = match *state {
         "CrashLoopBackOff" => {
-            let (pod, container) = (word(&pod.metadata.name), word(container));
+            let pod = word(&pod.metadata.name);
+            let container = word(container);
             (
                 FindingName::PodCrashLooping,
                 format!("{} logs {pod} -c {container}", about.kubectl_alone()),
@@ -341,10 +342,8 @@ fn containers(status: &Value) -> impl Iterator<Item = &Value> {
 /// containers have never run is only pending.
 fn failure(status: &Value) -> Option<FailingContainer<'_>> {
     containers(status).find_map(|container| {
-        let (state, restarts) = (
-            &container["state"],
-            container["restartCount"].as_u64().unwrap_or(0),
-        );
+        let state = &container["state"];
+        let restarts = container["restartCount"].as_u64().unwrap_or(0);
         let waiting = text(&state["waiting"]["reason"]);
         let has_failed_again = restarts > 0
             && state["terminated"]["exitCode"]

@@ -34,7 +34,8 @@ pub(super) struct AgentProbes(Mutex<AgentProbeResults>);
 type AgentProbeResults = BTreeMap<String, (Instant, Option<String>)>;
 
 pub(super) async fn check(sources: &CheckSources, probes: &AgentProbes) -> Result<CheckOutput, CheckError> {
-    let (renewals, now) = (sources.renewals().await?, sources.now());
+    let renewals = sources.renewals().await?;
+    let now = sources.now();
     // A new node waits for its certificate, and a silent one has its own finding. The nodes of other programs may have no agent.
     let is_expected = |node: &&UntypedObject| {
         let renewal = renewals.get(&node.metadata.name);
@@ -144,11 +145,9 @@ mod tests {
     #[test]
     fn each_status_asks_few_nodes_and_all_get_their_turn() {
         let all = Vec::from_iter((0..500).map(|number| format!("n{number:04}")));
-        let (names, mut results, now) = (
-            all.iter().map(String::as_str).collect(),
-            AgentProbeResults::new(),
-            Instant::now(),
-        );
+        let names = all.iter().map(String::as_str).collect();
+        let mut results = AgentProbeResults::new();
+        let now = Instant::now();
         for round in 0..11 {
             let due = due(&mut results, &names, now);
             assert!(due.len() <= PROBES_MAX && due[0] == "n0000", "{round} {due:?}");

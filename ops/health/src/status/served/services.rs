@@ -16,11 +16,9 @@ use crate::status::finding::HealthFinding;
 const POOL: &str = "kubectl -n kube-system edit configmap load-balancer";
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
-    let (services, backends, now) = (
-        sources.services().await?,
-        sources.backends().await?,
-        sources.now(),
-    );
+    let services = sources.services().await?;
+    let backends = sources.backends().await?;
+    let now = sources.now();
     let mut findings = Vec::new();
     for (key, service) in services
         .iter()
@@ -97,14 +95,10 @@ fn of_balancer(
     if spec["type"] != "LoadBalancer" {
         return None;
     }
-    let (about, own) = (
-        FindingObject::new("service", metadata),
-        condition(status, BALANCER_CONDITION),
-    );
-    let (addresses, since) = (
-        items(&status["loadBalancer"]["ingress"]),
-        time(&own["lastTransitionTime"]),
-    );
+    let about = FindingObject::new("service", metadata);
+    let own = condition(status, BALANCER_CONDITION);
+    let addresses = items(&status["loadBalancer"]["ingress"]);
+    let since = time(&own["lastTransitionTime"]);
     if !addresses.is_empty() {
         let wanted = text(&spec["loadBalancerIP"]).parse::<std::net::IpAddr>().ok()?;
         let is_of_nodes = own["status"] == "True" && addresses.iter().all(|entry| entry["ipMode"] == "Proxy");
@@ -154,12 +148,11 @@ fn only_a_service_that_had_an_address_has_lost_it() {
         ("", FindingName::LoadBalancerPending),
         (ADDRESS_LOST, FindingName::LoadBalancerAddressLost),
     ] {
-        let (message, since) = (format!("{prefix}the port is taken"), "1970-01-01T01:00:00Z");
+        let message = format!("{prefix}the port is taken");
+        let since = "1970-01-01T01:00:00Z";
         let own = json_tree::json!({"type": BALANCER_CONDITION, "status": "False", "message": message, "lastTransitionTime": since});
-        let (spec, status) = (
-            json_tree::json!({"type": "LoadBalancer"}),
-            json_tree::json!({"conditions": [own]}),
-        );
+        let spec = json_tree::json!({"type": "LoadBalancer"});
+        let status = json_tree::json!({"conditions": [own]});
         let mut service = UntypedObject {
             spec,
             status,

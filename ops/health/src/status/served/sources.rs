@@ -323,7 +323,9 @@ impl CheckSources {
         (namespace, fields, accept): (&str, &str, &str),
         mut keep: impl FnMut(T) -> Option<U>,
     ) -> Result<Vec<U>, CheckError> {
-        let (mut kept, mut resume, limit) = (Vec::new(), String::new(), PAGE_SIZE.to_string());
+        let mut kept = Vec::new();
+        let mut resume = String::new();
+        let limit = PAGE_SIZE.to_string();
         for _ in 0..OBJECTS_MAX / PAGE_SIZE {
             let query = [
                 ("limit", limit.as_str()),

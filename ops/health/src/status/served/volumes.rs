@@ -190,7 +190,11 @@ impl<'a> VolumeFacts<'a> {
     }
 
     fn of_backups(&self, volumes: &[&Value], now: Timestamp) -> Vec<HealthFinding> {
-        let [mut failing, mut overdue, mut missing, mut exposed, mut excluded] = [const { Vec::new() }; 5];
+        let mut failing = Vec::new();
+        let mut overdue = Vec::new();
+        let mut missing = Vec::new();
+        let mut exposed = Vec::new();
+        let mut excluded = Vec::new();
         for volume in volumes.iter().filter(|volume| annotation(volume, USED).is_some()) {
             let Some(object) = self.claims.get(directories::claim_uid(volume)) else {
                 continue;
@@ -274,7 +278,9 @@ impl<'a> VolumeFacts<'a> {
             .iter()
             .map(|volume| (str_at(volume, "metadata.name"), *volume))
             .collect();
-        let [mut above, mut full, mut exhausted] = [const { Vec::new() }; 3];
+        let mut above = Vec::new();
+        let mut full = Vec::new();
+        let mut exhausted = Vec::new();
         for node in self.nodes {
             for (name, used) in listed(node, OVERSIZED).filter_map(|item| item.split_once('=')) {
                 let volume = by_name
@@ -421,12 +427,11 @@ fn is_host_path(volume: &Value) -> bool {
 
 fn missing_disk(node: &UntypedObject) -> Option<HealthFinding> {
     // The advice of a node is not passed on, because an operator would run it as root.
-    let (reason, name) = (
-        node.metadata.annotations.get(MISSING_DISK)?.split(';').next()?,
-        &node.metadata.name,
-    );
+    let reason = node.metadata.annotations.get(MISSING_DISK)?.split(';').next()?;
+    let name = &node.metadata.name;
     let what = format!("node {name} serves no built-in volume: {}", quoted(reason));
-    let (root, consent) = (directories::ROOT, command::disk_identity::CONSENT);
+    let root = directories::ROOT;
+    let consent = command::disk_identity::CONSENT;
     let fix = format!(
         "mount its disk; to start anew with what is there now, on that host: mkdir -p {root} && touch {root}/{consent}"
     );

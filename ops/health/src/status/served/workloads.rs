@@ -19,7 +19,8 @@ const KINDS: [ResourceType; 5] = [
 const SINGLE_READS_MAX: usize = 50;
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
-    let (warnings, mut findings) = (sources.warnings().await?, Vec::new());
+    let warnings = sources.warnings().await?;
+    let mut findings = Vec::new();
     let refusal = |uid: &str| {
         warnings
             .0
@@ -50,8 +51,8 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
                 .iter()
                 .filter(|workload| lacks_pods(&kind, workload))
                 .filter_map(|workload| {
-                    let (about, metadata) =
-                        (FindingObject::new(&kind, &workload.metadata), &workload.metadata);
+                    let about = FindingObject::new(&kind, &workload.metadata);
+                    let metadata = &workload.metadata;
                     let is_due = !metadata.deleting()
                         && has_lasted(metadata.creation_timestamp, SHORT_GRACE, sources.now());
                     let why = &refusal(&metadata.uid).filter(|_| is_due)?.message;

@@ -137,7 +137,8 @@ impl OperationEnv for ModelServer {
 
     /// The proposal goes on if the server gives up on it or crashes.
     fn commit(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> EnvFuture<'_, bool> {
-        let (shared, server) = (self.shared.clone(), self.index);
+        let shared = self.shared.clone();
+        let server = self.index;
         let is_late = shared
             .world()
             .strikes(if writes.iter().any(|write| *write.key.resource == *VOLUMES) {

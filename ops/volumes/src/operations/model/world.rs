@@ -111,7 +111,8 @@ impl SharedModel {
     pub(super) fn tick(&self, is_faulty: bool) -> [bool; SERVERS] {
         let mut world = self.world();
         let before = (world.revision, world.term);
-        (world.is_faulty, world.ticks) = (is_faulty, world.ticks + 1);
+        world.is_faulty = is_faulty;
+        world.ticks += 1;
         world.change_servers();
         USERS
             .into_iter()
@@ -287,10 +288,8 @@ impl OperationModel {
             }
             return;
         };
-        let (uid, node) = (
-            objects::uid(&pod).to_owned(),
-            str_at(&pod, "spec.nodeName").to_owned(),
-        );
+        let uid = objects::uid(&pod).to_owned();
+        let node = str_at(&pod, "spec.nodeName").to_owned();
         let volumes = Vec::from_iter(
             claims_of(&pod)
                 .iter()
@@ -359,7 +358,8 @@ impl OperationModel {
 
     /// What must hold in the end, and does not yet.
     pub(super) fn unfinished(&self) -> Vec<OperationViolation> {
-        let (record, volumes) = (self.record(), NAMES.map(|name| self.volume(name)));
+        let record = self.record();
+        let volumes = NAMES.map(|name| self.volume(name));
         let is_new = volumes[0].0.1.copy.as_deref() != Some("first");
         let is_lost = self.kind == OperationKind::Recover;
         let is_back = |(name, _)| {

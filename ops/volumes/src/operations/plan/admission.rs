@@ -77,7 +77,8 @@ pub(crate) fn next(
     operation: &StoredOperation,
     inputs: &AdmissionInputs<'_>,
 ) -> Option<OperationRecord> {
-    let (record, now) = (operation.record.clone(), inputs.now);
+    let record = operation.record.clone();
+    let now = inputs.now;
     if operation.is_cancelled() {
         return Some(record.ended(OperationPhase::Cancelled, None, now));
     }
@@ -162,7 +163,8 @@ impl OperationAdmission<'_> {
                 "waiting until the pods of the last attempt are back".to_owned(),
             ));
         }
-        let (kind, is_dry_run) = (self.record.kind(), self.record.is_dry_run);
+        let kind = self.record.kind();
+        let is_dry_run = self.record.is_dry_run;
         self.complete_group()?;
         if kind != OperationKind::Backup {
             self.inputs.own.clone_into(&mut self.record.server);
@@ -244,15 +246,13 @@ impl OperationAdmission<'_> {
 
     /// The claim with what it has now. `None` if nothing is left to do for it.
     fn resolve(&self, asked: &ClaimEntry) -> Result<Option<ClaimEntry>, NotAdmitted> {
-        let (
-            OperationRecord {
-                request,
-                namespace,
-                is_dry_run,
-                ..
-            },
-            kind,
-        ) = (&self.record, &self.record.kind());
+        let OperationRecord {
+            request,
+            namespace,
+            is_dry_run,
+            ..
+        } = &self.record;
+        let kind = &self.record.kind();
         let label = format!("{namespace}/{}", asked.name);
         let ClaimEntry {
             name, source, then, ..
@@ -400,7 +400,8 @@ impl OperationAdmission<'_> {
         let Some(DatasetPlacement { node: name, .. }) = claim.from.as_ref().or(original) else {
             return Ok(false);
         };
-        let (node, record) = (self.nodes.named(name), &self.record);
+        let node = self.nodes.named(name);
+        let record = &self.record;
         match (node.as_ref().filter(|node| node.is_ready), record.kind(), record.request.cluster()) {
             (Some(_), OperationKind::Recover, _) => Err(conflict(format!("the node {name} is Ready"))
                 .why("a recovery would lose what was written since the last backup")

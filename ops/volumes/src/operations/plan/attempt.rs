@@ -198,12 +198,10 @@ fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Resu
                 .fix("see `kontiki status`"),
         ));
     }
-    let (
-        OperationRecord {
-            namespace, claims, ..
-        },
-        kind,
-    ) = (&operation.record, &operation.record.kind());
+    let OperationRecord {
+        namespace, claims, ..
+    } = &operation.record;
+    let kind = &operation.record.kind();
     let has_failed = matches!(inputs.orders.stage, TransferStage::Failed(_));
     let mut advice = None;
     for (claim, CommandProgress { total, .. }) in claims.iter().zip(&inputs.orders.progress) {
@@ -216,7 +214,8 @@ fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Resu
         let is_converted =
             *kind == OperationKind::Move && claim.from.as_ref().is_some_and(|from| from.copy.is_none());
         if is_converted && *total > claim.bytes && claim.file_system.as_deref() != Some("directory") {
-            let (files, size) = (volumes::size(*total), volumes::size(claim.bytes));
+            let files = volumes::size(*total);
+            let size = volumes::size(claim.bytes);
             let failure = Failure::new(
                 FailureCode::Conflict,
                 format!("the files of {} do not fit into its size", claim.name),
@@ -249,7 +248,8 @@ fn current<'a>(
     operation: &StoredOperation,
     claim: &'a ClaimEntry,
 ) -> Result<CurrentClaim<'a>, AbortReason> {
-    let (record, name) = (&operation.record, &claim.name);
+    let record = &operation.record;
+    let name = &claim.name;
     let is_same =
         |object: &Value| objects::uid(object) == claim.uid.as_str() && !objects::is_being_deleted(object);
     let object = objects.get(CLAIMS, &record.namespace, name).filter(is_same);
@@ -416,7 +416,8 @@ fn switch(
     (outcome, inputs): (&VolumeCommandOutcome, &AttemptInputs<'_>),
 ) -> Result<Vec<ConditionalWrite>, AbortReason> {
     check_targets(objects, &operation.record)?;
-    let (mut record, mut writes) = (with_progress(&operation.record, inputs), Vec::new());
+    let mut record = with_progress(&operation.record, inputs);
+    let mut writes = Vec::new();
     for CurrentClaim {
         claim,
         mut object,
@@ -481,7 +482,8 @@ fn name_new_copy(
             claim.bytes,
             "the new copy has the size that quotas count"
         );
-        let (rewound_to, undo_revision) = (claim.origin.time(), operation.record.undo_revision());
+        let rewound_to = claim.origin.time();
+        let undo_revision = operation.record.undo_revision();
         kept::record_former(
             volume,
             FormerDataset {
@@ -524,10 +526,12 @@ pub(crate) fn roll_back(
     abort: AbortReason,
     now: Timestamp,
 ) -> Vec<ConditionalWrite> {
-    let (mut record, mut writes) = (operation.record.clone(), Vec::new());
+    let mut record = operation.record.clone();
+    let mut writes = Vec::new();
     let chosen = record.claims.iter().filter_map(|claim| claim.origin.time()).max();
     for claim in &mut record.claims {
-        let (volume, is_filled) = (objects.get(VOLUMES, "", &claim.volume), claim.target().is_some());
+        let volume = objects.get(VOLUMES, "", &claim.volume);
+        let is_filled = claim.target().is_some();
         let unnamed = claim
             .to
             .take()

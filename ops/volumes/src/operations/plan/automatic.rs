@@ -50,10 +50,8 @@ pub(crate) fn clone(
     operations: &[StoredOperation],
     is_enabled: bool,
 ) -> ClaimAction {
-    let (namespace, id) = (
-        objects::namespace(claim),
-        format!("clone-{}", objects::uid(claim)),
-    );
+    let namespace = objects::namespace(claim);
+    let id = format!("clone-{}", objects::uid(claim));
     // The volume controller reports these.
     let is_accepted =
         |class: Value| class["provisioner"] == PROVISIONER && provisioning::refusal(claim, &class).is_none();

@@ -129,7 +129,8 @@ fn keep(record: &OperationRecord) -> SignedDuration {
 
 /// Whether a saved pod has a successor, or can have none.
 fn is_settled(objects: &dyn ObjectLookup, saved: &Value) -> bool {
-    let (namespace, name) = (objects::namespace(saved), objects::name(saved));
+    let namespace = objects::namespace(saved);
+    let name = objects::name(saved);
     objects
         .get("namespaces", "", namespace)
         .as_ref()

@@ -99,7 +99,8 @@ impl<'a> NodeLookup<'a> {
 
     /// The `Dataset` that a built-in volume names.
     pub(super) fn location(self, volume: &Value) -> Option<DatasetPlacement> {
-        let (copy, host) = (Dataset::of(volume)?.copy, directories::hostname(volume));
+        let copy = Dataset::of(volume)?.copy;
+        let host = directories::hostname(volume);
         let node = self
             .of_host(host)
             .map_or_else(|| host.to_owned(), |node| node.name().to_owned());
@@ -140,7 +141,8 @@ impl<'a> NodeLookup<'a> {
         taken: &AllocatedBytes,
         rejected: &BTreeMap<String, String>,
     ) -> Result<CandidateNode, String> {
-        let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
+        let mut fitting = Vec::new();
+        let mut reasons = Vec::new();
         for node in self
             .all()
             .into_iter()
@@ -237,7 +239,8 @@ impl CandidateNode {
 
     /// Why the successor of a pod could not run here. The node of the pod itself has accepted it.
     pub(super) fn refusal_of(&self, pod: &Value) -> Option<String> {
-        let (name, own) = (objects::name(pod), str_at(pod, "spec.nodeName"));
+        let name = objects::name(pod);
+        let own = str_at(pod, "spec.nodeName");
         if own == self.name() || objects::is_being_deleted(pod) {
             return None;
         }

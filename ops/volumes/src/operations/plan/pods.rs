@@ -61,7 +61,8 @@ pub(super) fn of(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<Va
 
 /// Whether a pod is bound to a node that one of its volumes does not have after the operation.
 pub(super) fn is_misplaced(pod: &Value, record: &OperationRecord) -> bool {
-    let (node, own) = (str_at(pod, "spec.nodeName"), claims_of(pod));
+    let node = str_at(pod, "spec.nodeName");
+    let own = claims_of(pod);
     let mut targets = record
         .claims
         .iter()

@@ -36,7 +36,8 @@ fn cluster(changes: &Value) -> InMemoryObjects {
             None => *object = change.clone(),
         }
     }
-    let (mut objects, mut pod) = (fixtures::cluster(), fixtures::pod("set", "ab"));
+    let mut objects = fixtures::cluster();
+    let mut pod = fixtures::pod("set", "ab");
     set(&mut pod, "spec.nodeName", "m");
     objects.insert(PODS, pod);
     objects.insert(CLAIMS, fixtures::claim("new"));
@@ -84,7 +85,9 @@ fn admit(
         is_live: true,
         ..MemberServer::default()
     }];
-    let (now, own, unchanged) = (NOW, "1", Duration::ZERO);
+    let now = NOW;
+    let own = "1";
+    let unchanged = Duration::ZERO;
     // The scheduler rejects the nodes that are marked so, and those to which another pod is on its way.
     let filters: &SchedulerFilters<'_> = &|_, arriving| {
         let marked = objects
@@ -225,7 +228,8 @@ fn the_scheduler_can_refuse_only_a_move_without_a_chosen_node() {
 
 #[test]
 fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
-    let (request, mut objects) = (json!({"kind": "move", "to": "m"}), cluster(&json!({})));
+    let request = json!({"kind": "move", "to": "m"});
+    let mut objects = cluster(&json!({}));
     check(&request, json!({}), "Done []");
     let mut old = objects.get(VOLUMES, "", "pvc-b").unwrap();
     Dataset::parse("pvc-b").unwrap().assign(&mut old, "m");
@@ -258,7 +262,8 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
 
 #[test]
 fn one_operation_at_a_time_has_a_volume() {
-    let (objects, request) = (cluster(&json!({})), json!({"kind": "move"}));
+    let objects = cluster(&json!({}));
+    let request = json!({"kind": "move"});
     let other = |phase: &str, volume: &str| {
         operation(
             "y",
@@ -297,10 +302,8 @@ fn one_operation_at_a_time_has_a_volume() {
 #[test]
 fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
     let both = json!([{"name": "a"}, {"name": "b"}]);
-    let (restore, recover) = (
-        &json!({"kind": "restore", "claims": both}),
-        &json!({"kind": "recover", "lost": "m"}),
-    );
+    let restore = &json!({"kind": "restore", "claims": both});
+    let recover = &json!({"kind": "recover", "lost": "m"});
     check(restore, json!({}), "Copying a>m [\"b\"]");
     check(restore, json!({"nodes/m": null}), "Copying a>n");
     check(restore, json!({"persistentvolumes/pvc-a": null}), "Copying a>m");
@@ -333,10 +336,8 @@ fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
 
 #[test]
 fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
-    let (mut objects, mut old) = (
-        cluster(&json!({})),
-        operation("old", json!({"kind": "move"})).record.config_map("old"),
-    );
+    let mut objects = cluster(&json!({}));
+    let mut old = operation("old", json!({"kind": "move"})).record.config_map("old");
     set(&mut old, "metadata.resourceVersion", "5");
     objects.insert(CONFIG_MAPS, old);
     let volumes = Some(VolumeRestore {
@@ -494,10 +495,8 @@ fn data_that_has_not_changed_since_the_moment_stays_in_use() {
 
 #[test]
 fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
-    let (request, listed) = (
-        restore_of_old("m"),
-        |text: &str| json!({"nodes/m": keeping(text)}),
-    );
+    let request = restore_of_old("m");
+    let listed = |text: &str| json!({"nodes/m": keeping(text)});
     for text in ["", "pvc-b_old=100000", "pvc-a_old=100001"] {
         assert!(
             admit(&cluster(&listed(text)), &request, &[]).is_none(),

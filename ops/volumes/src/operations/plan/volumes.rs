@@ -16,10 +16,8 @@ pub fn claims_on(objects: &dyn ObjectLookup, host: Option<&str>) -> BTreeMap<Str
     for volume in objects.list(VOLUMES, "", host.unwrap_or(PROVISIONER)) {
         let is_there =
             Dataset::of(&volume).is_some() && host.is_none_or(|host| directories::hostname(&volume) == host);
-        let (namespace, name) = (
-            str_at(&volume, "spec.claimRef.namespace"),
-            str_at(&volume, "spec.claimRef.name"),
-        );
+        let namespace = str_at(&volume, "spec.claimRef.namespace");
+        let name = str_at(&volume, "spec.claimRef.name");
         let is_its = |claim: &Value| is_bound(claim, &volume) && !goes_with_pod(claim);
         if is_there && objects.get(CLAIMS, namespace, name).as_ref().is_some_and(is_its) {
             found

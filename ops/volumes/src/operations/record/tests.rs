@@ -5,10 +5,8 @@ use super::*;
 #[test]
 fn a_record_of_an_earlier_version_is_read_and_written_unchanged() {
     let time = "2027-01-01T08:32:00Z";
-    let (from, to) = (
-        json!({"node": "m", "host": "m"}),
-        json!({"node": "n", "host": "n", "copy": "c"}),
-    );
+    let from = json!({"node": "m", "host": "m"});
+    let to = json!({"node": "n", "host": "n", "copy": "c"});
     let claim = |more: Value| {
         let mut claim =
             json!({"name": "a", "uid": "u", "volume": "pvc-u", "bytes": 1, "from": from, "to": to});
@@ -45,7 +43,8 @@ fn a_record_of_an_earlier_version_is_read_and_written_unchanged() {
             "Backup",
         ),
     ] {
-        (record["namespace"], record["phase"]) = ("shop".into(), "copying".into());
+        record["namespace"] = "shop".into();
+        record["phase"] = "copying".into();
         let read: OperationRecord = serde_json::from_str(&record.to_string()).unwrap();
         assert!(
             format!("{:?}", read.claims[0].origin).starts_with(origin),

@@ -50,10 +50,8 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Field
         errors.extend(label(name, &name_path));
         seen.insert(name);
     }
-    let (claim_name, template) = (
-        at(claim, "resourceClaimName"),
-        at(claim, "resourceClaimTemplateName"),
-    );
+    let claim_name = at(claim, "resourceClaimName");
+    let template = at(claim, "resourceClaimTemplateName");
     let text = match (claim_name, template) {
         (Some(_), Some(_)) => {
             "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
@@ -85,7 +83,8 @@ pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Field
             break;
         }
         let path = path.index(index);
-        let (name, request) = (str_at(claim, "name"), str_at(claim, "request"));
+        let name = str_at(claim, "name");
+        let request = str_at(claim, "request");
         if name.is_empty() {
             errors.push(field::required(&path, ""));
             continue;

@@ -125,7 +125,8 @@ fn value_source(variable: &Value, source: &Value, path: &FieldPath) -> FieldErro
 
 /// Validates a reference to a field of the pod, which must be one of `allowed`.
 pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &FieldPath) -> FieldErrors {
-    let (version, name) = (str_at(reference, "apiVersion"), str_at(reference, "fieldPath"));
+    let version = str_at(reference, "apiVersion");
+    let name = str_at(reference, "fieldPath");
     for (field_name, value) in [("apiVersion", version), ("fieldPath", name)] {
         if value.is_empty() {
             return field::required(&path.child(field_name), "").into();

@@ -17,7 +17,8 @@ pub(super) fn mounts(container: &Value, scope: &PodSpecScope<'_>, list_path: &Fi
     let mut errors = FieldErrors::new();
     for (index, mount) in list_at(container, "volumeMounts").iter().enumerate() {
         let path = list_path.index(index);
-        let (name, place) = (str_at(mount, "name"), str_at(mount, "mountPath"));
+        let name = str_at(mount, "name");
+        let place = str_at(mount, "mountPath");
         if name.is_empty() {
             errors.push(field::required(&path.child("name"), ""));
         }
@@ -54,7 +55,8 @@ pub(super) fn mounts(container: &Value, scope: &PodSpecScope<'_>, list_path: &Fi
 
 /// As upstream, most of these errors contain the path of the list instead of the mount.
 fn sub_paths(mount: &Value, list_path: &FieldPath, path: &FieldPath) -> FieldErrors {
-    let (sub_path, expression) = (str_at(mount, "subPath"), str_at(mount, "subPathExpr"));
+    let sub_path = str_at(mount, "subPath");
+    let expression = str_at(mount, "subPathExpr");
     let mut errors = FieldErrors::new();
     if !sub_path.is_empty() {
         errors.extend(relative_path(sub_path, &list_path.child("subPath")));
@@ -116,12 +118,15 @@ fn recursive_read_only(mount: &Value, path: &FieldPath) -> FieldErrors {
 pub(super) fn devices(container: &Value, scope: &PodSpecScope<'_>, list_path: &FieldPath) -> FieldErrors {
     let [by_name, by_place] =
         ["name", "mountPath"].map(|key| by_text(list_at(container, "volumeMounts"), key));
-    let (mut names, mut places) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut places = BTreeSet::new();
     let mut errors = FieldErrors::new();
     for (index, device) in list_at(container, "volumeDevices").iter().enumerate() {
         let path = list_path.index(index);
-        let (name_path, place_path) = (path.child("name"), path.child("devicePath"));
-        let (name, place) = (str_at(device, "name"), str_at(device, "devicePath"));
+        let name_path = path.child("name");
+        let place_path = path.child("devicePath");
+        let name = str_at(device, "name");
+        let place = str_at(device, "devicePath");
         if name.is_empty() {
             errors.push(field::required(&name_path, ""));
         }

@@ -95,7 +95,8 @@ fn not_on_windows(spec: &Value, path: &FieldPath) -> FieldErrors {
 pub(super) fn host_process(spec: &Value, path: &FieldPath) -> FieldErrors {
     let of_pod = bool_at(spec, "securityContext.windowsOptions.hostProcess");
     let mut errors = FieldErrors::new();
-    let (mut containers, mut host_processes) = (0, 0);
+    let mut containers = 0;
+    let mut host_processes = 0;
     for (path, container) in walk::all(spec, path) {
         let own = bool_at(container, "securityContext.windowsOptions.hostProcess");
         containers += 1;

@@ -213,7 +213,8 @@ fn http_get(action: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn sleep(action: &Value, grace: Option<i64>, path: &FieldPath) -> Option<FieldError> {
-    let (seconds, grace) = (int_at(action, "seconds").unwrap_or(0), grace?);
+    let seconds = int_at(action, "seconds").unwrap_or(0);
+    let grace = grace?;
     (seconds < 0 || seconds > grace).then(|| {
         let text = format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
         field::invalid(path, seconds, text)

@@ -152,8 +152,10 @@ fn requirements(
     options: &PodValidationOptions,
     path: &FieldPath,
 ) -> FieldErrors {
-    let (limits, requests) = (map_at(resources, "limits"), map_at(resources, "requests"));
-    let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
+    let limits = map_at(resources, "limits");
+    let requests = map_at(resources, "requests");
+    let limits_path = path.child("limits");
+    let requests_path = path.child("requests");
     let mut errors = FieldErrors::new();
     for (name, limit) in limits.into_iter().flatten() {
         let limit = &quantity::of(limit);

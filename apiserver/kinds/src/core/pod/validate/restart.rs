@@ -90,7 +90,8 @@ pub(super) fn resize_policy(container: &Value, scope: &PodSpecScope<'_>, path: &
     let mut seen = BTreeSet::new();
     let mut errors = FieldErrors::new();
     for (index, policy) in list_at(container, "resizePolicy").iter().enumerate() {
-        let (resource, restart) = (str_at(policy, "resourceName"), str_at(policy, "restartPolicy"));
+        let resource = str_at(policy, "resourceName");
+        let restart = str_at(policy, "restartPolicy");
         if !seen.insert(resource) {
             errors.push(field::duplicate(&path.index(index), resource));
         }

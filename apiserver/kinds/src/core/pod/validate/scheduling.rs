@@ -221,8 +221,10 @@ pub(crate) fn tolerations(
 }
 
 fn toleration(toleration: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
-    let (key, operator) = (str_at(toleration, "key"), str_at(toleration, "operator"));
-    let (value, effect) = (str_at(toleration, "value"), str_at(toleration, "effect"));
+    let key = str_at(toleration, "key");
+    let operator = str_at(toleration, "operator");
+    let value = str_at(toleration, "value");
+    let effect = str_at(toleration, "effect");
     let operator_path = path.child("operator");
     let mut errors = FieldErrors::new();
     if !key.is_empty() {

@@ -31,10 +31,8 @@ pub(crate) fn pod_affinity_terms(spec: &Value) -> impl Iterator<Item = &Value> {
 /// Validates `matchLabelKeys` and `mismatchLabelKeys` of a term or spread constraint. The selector already
 /// contains the requirements that were created from them.
 pub(super) fn label_keys(owner: &Value, path: &FieldPath) -> FieldErrors {
-    let (matching, mismatching) = (
-        strings_at(owner, "matchLabelKeys"),
-        strings_at(owner, "mismatchLabelKeys"),
-    );
+    let matching = strings_at(owner, "matchLabelKeys");
+    let mismatching = strings_at(owner, "mismatchLabelKeys");
     let mut errors = FieldErrors::new();
     for (name, keys) in [("matchLabelKeys", &matching), ("mismatchLabelKeys", &mismatching)] {
         let path = path.child(name);

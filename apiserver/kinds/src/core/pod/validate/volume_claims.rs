@@ -148,7 +148,8 @@ fn data_sources(spec: &Value, leniency: ClaimValidationOptions, path: &FieldPath
 }
 
 fn data_source(source: &Value, leniency: ClaimValidationOptions, path: &FieldPath) -> FieldErrors {
-    let (kind, group) = (str_at(source, "kind"), str_at(source, "apiGroup"));
+    let kind = str_at(source, "kind");
+    let group = str_at(source, "apiGroup");
     let mut errors = FieldErrors::new();
     for name in ["name", "kind"] {
         if str_at(source, name).is_empty() {

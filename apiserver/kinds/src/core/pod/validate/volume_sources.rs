@@ -260,7 +260,8 @@ fn is_iqn(rest: &str) -> bool {
 }
 
 fn flocker(source: &Value, path: &FieldPath) -> FieldErrors {
-    let (name, uuid) = (str_at(source, "datasetName"), str_at(source, "datasetUUID"));
+    let name = str_at(source, "datasetName");
+    let uuid = str_at(source, "datasetUUID");
     let mut errors = FieldErrors::new();
     match (name.is_empty(), uuid.is_empty()) {
         (true, true) => errors.push(field::required(
@@ -350,7 +351,8 @@ fn downward_item(item: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn fibre_channel(source: &Value, path: &FieldPath) -> FieldErrors {
-    let (targets, ids) = (strings_at(source, "targetWWNs"), strings_at(source, "wwids"));
+    let targets = strings_at(source, "targetWWNs");
+    let ids = strings_at(source, "wwids");
     let targets_path = path.child("targetWWNs");
     let mut errors = FieldErrors::new();
     match (targets.is_empty(), ids.is_empty()) {

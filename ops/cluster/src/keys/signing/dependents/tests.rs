@@ -74,10 +74,8 @@ fn a_secret_depends_on_the_key_that_its_token_names() {
 
 #[test]
 fn a_pod_depends_on_the_old_key_until_its_node_must_have_renewed_its_tokens() {
-    let (lineage, nodes) = (
-        switched(),
-        BTreeMap::from([("up".to_owned(), true), ("down".to_owned(), false)]),
-    );
+    let lineage = switched();
+    let nodes = BTreeMap::from([("up".to_owned(), true), ("down".to_owned(), false)]);
     for (created, seconds, node, now, depends) in [
         (-5, Some(3600), Some("up"), 49, true),
         (-5, Some(3600), Some("up"), 50, false),

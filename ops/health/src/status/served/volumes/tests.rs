@@ -43,7 +43,8 @@ fn backed_up(
     failure: Option<&str>,
 ) -> VolumeFacts<'static> {
     let time = NOW - SignedDuration::from_mins(minutes);
-    let (destination, server) = ("/backups".to_owned(), "s".to_owned());
+    let destination = "/backups".to_owned();
+    let server = "s".to_owned();
     let last = Some(CompletedBackup {
         time,
         destination,
@@ -117,7 +118,8 @@ fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
         let mut claim = all.claims["u"].clone();
         claim["metadata"]["ownerReferences"] = owners;
         all.claims.insert("u".to_owned(), claim.clone());
-        (claim["metadata"]["name"], claim["metadata"]["uid"]) = ("replica".into(), "r".into());
+        claim["metadata"]["name"] = "replica".into();
+        claim["metadata"]["uid"] = "r".into();
         let mut lost = provisioning::volume(&claim, &json!({}), "gone", Some(datasets::FIRST));
         lost["metadata"]["annotations"][STATUS] = all.bound[0]["metadata"]["annotations"][STATUS].clone();
         all.bound.push(lost);
@@ -271,10 +273,8 @@ fn a_lock_is_named_if_its_operation_does_not_advance() {
 #[test]
 fn a_node_cannot_make_the_volumes_of_another_look_lost() {
     let node = |name: &str, ready: &str| {
-        let (metadata, condition) = (
-            json!({"name": name, "labels": {HOSTNAME: "h"}}),
-            json!({"type": "Ready", "status": ready}),
-        );
+        let metadata = json!({"name": name, "labels": {HOSTNAME: "h"}});
+        let condition = json!({"type": "Ready", "status": ready});
         json_tree::from_value(json!({"metadata": metadata, "status": {"conditions": [condition]}}))
             .expect("a node")
     };

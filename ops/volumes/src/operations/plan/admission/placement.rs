@@ -32,10 +32,8 @@ impl OperationAdmission<'_> {
             self.objects,
             self.inputs.operations.iter().map(|other| &other.record),
         );
-        let (mut claims, is_restore) = (
-            self.record.claims.clone(),
-            self.record.kind() == OperationKind::Restore,
-        );
+        let mut claims = self.record.claims.clone();
+        let is_restore = self.record.kind() == OperationKind::Restore;
         for claim in claims.iter_mut().filter(|_| is_restore) {
             if let DataOrigin::Kept { kept, .. } = &claim.origin
                 && claim.source == claim.volume
@@ -212,10 +210,8 @@ impl OperationAdmission<'_> {
     /// Where other claims of the namespace have gone from the same host, preferably ones without pods. A workload that has no
     /// pod at the moment may need them together.
     fn host_of_neighbors(&self, leaving: &[ClaimEntry]) -> Option<String> {
-        let (own, from) = (
-            &self.record,
-            leaving.iter().find_map(|claim| claim.from.as_ref())?,
-        );
+        let own = &self.record;
+        let from = leaving.iter().find_map(|claim| claim.from.as_ref())?;
         let used = BTreeSet::from_iter(
             pods::unfinished(self.objects, &own.namespace)
                 .iter()

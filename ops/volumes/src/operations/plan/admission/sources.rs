@@ -86,15 +86,13 @@ impl OperationAdmission<'_> {
 
     /// The id of the server whose backups are used, and its offer.
     fn best_offer(&mut self) -> Result<(String, DataOffer), NotAdmitted> {
-        let (
-            AdmissionInputs {
-                servers,
-                own,
-                unchanged,
-                ..
-            },
-            all,
-        ) = (self.inputs, self.search().offers.clone());
+        let AdmissionInputs {
+            servers,
+            own,
+            unchanged,
+            ..
+        } = self.inputs;
+        let all = self.search().offers.clone();
         let is_awaited = *unchanged < OFFER_WAIT
             && servers
                 .iter()
