@@ -298,8 +298,10 @@ fn data_dir(mut command: &ArgMatches) -> Result<Vec<OsString>, Failure> {
         return Ok(Vec::new());
     }
     let has_token = is_given("token_file");
-    let mut words =
-        Vec::from_iter((is_known("find_cluster") && !has_token).then(|| OsString::from("--find-cluster")));
+    let mut words: Vec<_> = (is_known("find_cluster") && !has_token)
+        .then(|| OsString::from("--find-cluster"))
+        .into_iter()
+        .collect();
     let mut settings = match server_settings() {
         // A user who may not read the configuration may not read the data either, but may have a token or a kubeconfig.
         Err(_) if has_token || (!words.is_empty() && is_configuration_private()) => return Ok(words),

@@ -34,7 +34,7 @@ pub(crate) async fn slow_start(
         let later = requests.split_off(batch.min(requests.len()));
         failures.extend(join_all(requests).await.into_iter().filter_map(Result::err));
         requests = later;
-        batch = batch * 2;
+        batch *= 2;
     }
     failures.into_iter().next().map_or(Ok(()), Err)
 }

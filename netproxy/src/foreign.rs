@@ -249,7 +249,13 @@ mod tests {
         let pod = |word: &str| match word.split_once('=') {
             Some((uid, last)) => (
                 uid.to_owned(),
-                Some(Vec::from_iter(format!("192.168.0.{last}").parse::<IpAddr>().ok())),
+                Some(
+                    format!("192.168.0.{last}")
+                        .parse::<IpAddr>()
+                        .ok()
+                        .into_iter()
+                        .collect::<Vec<_>>(),
+                ),
             ),
             None => (word.to_owned(), None),
         };

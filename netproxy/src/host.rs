@@ -60,7 +60,11 @@ pub fn keep(
         let mut members = None::<ClusterHostWatch>;
         let mut logged = Vec::new();
         loop {
-            let mut faults = Vec::from_iter(managers::keep_away(host.requirements.connects_pods).await.err());
+            let mut faults: Vec<_> = managers::keep_away(host.requirements.connects_pods)
+                .await
+                .err()
+                .into_iter()
+                .collect();
             let hosts = members.as_ref().and_then(ClusterHostWatch::addresses);
             faults.extend(host.prepare(hosts).await);
             for HostFault {

@@ -253,7 +253,7 @@ impl PodRoutes {
             return Ok(true);
         }
         let mut table = self.table()?;
-        let present = &wanted & &BTreeSet::from_iter(table.list()?);
+        let present = &wanted & &table.list()?.into_iter().collect::<BTreeSet<_>>();
         Ok(present == table.permitted(wanted)?)
     }
 
@@ -440,7 +440,9 @@ impl PodRoutes {
             .into_iter()
             .filter(|route| !wanted.contains(route))
             .collect();
-        rejected = rejected.or(tolerated(table.change(&stale, &Vec::from_iter(wanted)))?);
+        rejected = rejected.or(tolerated(
+            table.change(&stale, &wanted.into_iter().collect::<Vec<_>>()),
+        )?);
         if self.own.is_some() {
             replies::route_to(self.devices, &self.far_servers)?;
             let addresses = self
@@ -541,7 +543,9 @@ impl PodRoutes {
         // A server may have been a node too.
         let servers = self.server_entries();
         let used = self.reached().map(|reach| &reach.entries).chain([&servers]);
-        let stale = Vec::from_iter(claims::unused(&before.entries, &after.entries, used));
+        let stale: Vec<_> = claims::unused(&before.entries, &after.entries, used)
+            .into_iter()
+            .collect();
         let missing: Vec<VxlanEntry> = after.entries.difference(&before.entries).copied().collect();
         if (!stale.is_empty() || !missing.is_empty())
             && let Some(mut overlay) = VxlanOverlay::find()?
@@ -556,8 +560,11 @@ impl PodRoutes {
                 .collect()
         };
         let mut table = self.table()?;
-        let added = yielded(&mut table, BTreeSet::from_iter(only(after, before)))?;
-        let changed = table.change(&only(before, after), &Vec::from_iter(added));
+        let added = yielded(
+            &mut table,
+            only(after, before).into_iter().collect::<BTreeSet<_>>(),
+        )?;
+        let changed = table.change(&only(before, after), &added.into_iter().collect::<Vec<_>>());
         rejected = rejected.or(tolerated(changed)?);
         if before.peer != after.peer
             && let Some(wireguard) = &self.wireguard

@@ -127,7 +127,7 @@ pub fn run(
 
 fn empty_zone(options: &ServiceProxyOptions) -> DnsZone {
     DnsZone::new(&options.domain)
-        .served_at(Vec::from_iter(options.dns_address))
+        .served_at(options.dns_address.into_iter().collect::<Vec<_>>())
         .incomplete()
 }
 

@@ -213,7 +213,7 @@ async fn write(client: Client, node_name: String, records: &mut fair_queue::Fair
             record.message.clone(),
         );
         if let Some(written) = history.written.get_mut(&identity) {
-            written.count = written.count + 1;
+            written.count += 1;
             written.last = record.at;
             if request::within(request::LONG, repeat(&client, written, record.at))
                 .await

@@ -63,7 +63,7 @@ pub fn private_directory(path: &Path) -> io::Result<()> {
 /// Visits `top` and everything below it. Files that are deleted or replaced in the meantime are skipped.
 pub fn walk(top: &Path, visitor: &mut dyn WalkVisitor) -> io::Result<()> {
     let top = CString::new(top.as_os_str().as_bytes())?;
-    let mut open = Vec::from_iter(visit(CWD, &top, 0, visitor)?);
+    let mut open: Vec<_> = visit(CWD, &top, 0, visitor)?.into_iter().collect();
     while let Some(mut level) = open.pop() {
         let Some(entry) = level.dir.read().transpose()? else {
             let parent = open.last().map_or(Ok(CWD), |parent| parent.dir.fd())?;

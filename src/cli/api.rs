@@ -114,7 +114,7 @@ impl ApiFlags {
         Ok([present, missing]
             .into_iter()
             .find(|files| !files.is_empty())
-            .unwrap_or(Vec::from_iter(usual)))
+            .unwrap_or(usual.into_iter().collect::<Vec<_>>()))
     }
 
     /// Whether the command line names a kubeconfig or a context.

@@ -204,8 +204,11 @@ impl ConnectionFlags {
         let (Ok(own), Some((context, other))) = (own, current_authority(&self.api.files()?)) else {
             return Ok(());
         };
-        let [own, other] = [own, other]
-            .map(|pem| Vec::from_iter(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok)));
+        let [own, other] = [own, other].map(|pem| {
+            CertificateDer::pem_slice_iter(&pem)
+                .map_while(Result::ok)
+                .collect::<Vec<_>>()
+        });
         // During a rotation, only one of the two may have the new CA.
         if other.iter().any(|certificate| own.contains(certificate)) {
             return Ok(());
@@ -333,7 +336,10 @@ impl ConnectionFlags {
 
 /// The name of the current context, and its CA in PEM. Unlike a client, this runs no plugin that could ask for a password.
 fn current_authority(files: &[PathBuf]) -> Option<(String, Vec<u8>)> {
-    let all = Vec::from_iter(files.iter().filter_map(|file| Kubeconfig::read_from(file).ok()));
+    let all: Vec<_> = files
+        .iter()
+        .filter_map(|file| Kubeconfig::read_from(file).ok())
+        .collect();
     let name = all
         .iter()
         .find_map(|file| file.current_context.clone().filter(|name| !name.is_empty()))?;

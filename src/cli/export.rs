@@ -83,7 +83,7 @@ impl ExportVerb {
                 )
             }
             Self::Manifests { namespace, api } => api.run(async |api| {
-                let text = documents(api, BTreeSet::from_iter(namespace)).await?;
+                let text = documents(api, namespace.into_iter().collect::<BTreeSet<_>>()).await?;
                 // The encoder has escaped what could control a terminal, and the text must not change.
                 std::io::stdout()
                     .write_all(text.as_bytes())

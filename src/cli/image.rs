@@ -282,10 +282,10 @@ impl ImageCommonFlags {
         ended: Result<(), Failure>,
     ) -> Result<(), Failure> {
         if !done.is_empty() {
-            let all = Vec::from_iter(done.iter().map(fields));
+            let all: Vec<_> = done.iter().map(fields).collect();
             self.output.print(
                 &json!({"items": all}),
-                &Vec::from_iter(done.iter().map(text)).join("\n"),
+                &done.iter().map(text).collect::<Vec<_>>().join("\n"),
             )?;
         }
         ended
@@ -356,11 +356,14 @@ impl PushedImagesClient {
                 image.name
             ));
         }
-        let architectures =
-            BTreeSet::from_iter(image.platforms.iter().filter_map(|name| name.split('/').nth(1)));
+        let architectures: BTreeSet<_> = image
+            .platforms
+            .iter()
+            .filter_map(|name| name.split('/').nth(1))
+            .collect();
         let others = format!(
             "kubernetes.io/arch,kubernetes.io/arch notin ({})",
-            Vec::from_iter(architectures).join(",")
+            architectures.into_iter().collect::<Vec<_>>().join(",")
         );
         // Many users may not list nodes.
         let nodes = self

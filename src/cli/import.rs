@@ -237,5 +237,9 @@ fn finding(
         .cloned()
         .chain(more)
         .map(|name| format!("\n          {}", safe(&name)));
-    format!("{level:<7} {topic}: {}{}", safe(text), String::from_iter(names))
+    format!(
+        "{level:<7} {topic}: {}{}",
+        safe(text),
+        names.into_iter().collect::<String>()
+    )
 }

@@ -55,7 +55,9 @@ mod tests {
             part("volume a/\x1b[2J", "none", None, None),
         ];
         assert_eq!(
-            Vec::from_iter(at(&parts, Timestamp::constant(120, 0)).lines()),
+            at(&parts, Timestamp::constant(120, 0))
+                .lines()
+                .collect::<Vec<_>>(),
             [
                 "PART            SOURCE           STATE OF               AGE      REPLACES",
                 "objects         history, rev:7   1970-01-01T00:00:30Z   1m 30s   rev:9",

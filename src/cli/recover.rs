@@ -111,7 +111,7 @@ impl RecoverArgs {
         let others = others.collect::<Result<Vec<_>, _>>()?;
         tell(&format!(
             "{described}{}",
-            String::from_iter(others.iter().map(MemberDirectory::described))
+            others.iter().map(MemberDirectory::described).collect::<String>()
         ))?;
         let newer = others.iter().filter(|other| other.data.last() > used.data.last());
         // A server is preferred to a witness with the same data.

@@ -103,7 +103,10 @@ impl RestoreArgs {
             (Some(from), Some(keys)) => self.print(self.whole(from, keys)?),
             _ if self.volumes => run(self.with_data(progress)),
             _ => run(self.objects()).and_then(|restored| {
-                let text = Vec::from_iter([report(&restored)].into_iter().chain(parts::text(&restored.plan)))
+                let text = [report(&restored)]
+                    .into_iter()
+                    .chain(parts::text(&restored.plan))
+                    .collect::<Vec<_>>()
                     .join("\n");
                 self.print(self.with_undo((json!(restored), text), &restored, false))
             }),
@@ -224,7 +227,12 @@ impl RestoreArgs {
             _ => session.restore(request, &restored, self.into.as_deref()).await,
         };
         let mut json = json!(restored);
-        let mut lines = Vec::from_iter(self.into.is_none().then(|| report(&restored)));
+        let mut lines: Vec<_> = self
+            .into
+            .is_none()
+            .then(|| report(&restored))
+            .into_iter()
+            .collect();
         let mut parts = if self.into.is_some() {
             Vec::new()
         } else {

@@ -164,7 +164,7 @@ fn page(status: &Value) -> Result<String, Failure> {
         lines.push(format!("\n{}", member::table(&servers)));
     }
     let findings = items(&status["findings"]);
-    let incidents = Vec::from_iter(findings.chunk_by(|_, next| !next["cause"].is_null()));
+    let incidents: Vec<_> = findings.chunk_by(|_, next| !next["cause"].is_null()).collect();
     lines.extend(
         incidents
             .iter()
@@ -200,12 +200,11 @@ fn incident(findings: &[Value]) -> String {
         }
     }
     lines.extend((others > 0).then(|| format!("  and {others} more; -o json shows them")));
-    let mut steps = Vec::from_iter(
-        symptoms
-            .iter()
-            .filter(has_next_step)
-            .map(|symptom| field(symptom, "fix")),
-    );
+    let mut steps: Vec<_> = symptoms
+        .iter()
+        .filter(has_next_step)
+        .map(|symptom| field(symptom, "fix"))
+        .collect();
     steps.dedup();
     steps.extend(steps.is_empty().then(|| field(cause, "fix")));
     lines.extend(steps.iter().map(|step| format!("  next  {step}")));

@@ -37,7 +37,9 @@ pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
 /// A table whose cells continue on further lines where the terminal is too narrow. A pipe gets one line for each row.
 pub(super) fn fitted(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     match rustix::termios::tcgetwinsize(std::io::stdout()) {
-        Ok(size) if size.ws_col > 0 => wrapped(head, &Vec::from_iter(rows), size.ws_col.into()),
+        Ok(size) if size.ws_col > 0 => {
+            wrapped(head, &rows.into_iter().collect::<Vec<_>>(), size.ws_col.into())
+        }
         _ => table(head, rows),
     }
 }

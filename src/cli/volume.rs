@@ -236,11 +236,11 @@ impl VolumeCommonFlags {
         let parts = ended.parts();
         let undo = ended.undo_commands(&self.connection.flags());
         let own = Some(ended.text()).filter(|text| !text.is_empty());
-        let lines = Vec::from_iter(
-            own.into_iter()
-                .chain(parts::text(&parts))
-                .chain(undo.iter().map(UndoHint::line)),
-        );
+        let lines: Vec<_> = own
+            .into_iter()
+            .chain(parts::text(&parts))
+            .chain(undo.iter().map(UndoHint::line))
+            .collect();
         let mut json = json!({"operations": ended.json(), "notes": ended.notes});
         if !parts.is_empty() {
             json["plan"] = json!(parts);

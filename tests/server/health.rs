@@ -311,7 +311,7 @@ async fn becomes(api: &mut ApiConnection, expected: &str) -> Result<()> {
         } else {
             "degraded"
         };
-        let found = Vec::from_iter(named(&status)).join(", ");
+        let found = named(&status).into_iter().collect::<Vec<_>>().join(", ");
         ensure!(
             found == expected && status["health"] == health,
             "{} {}",

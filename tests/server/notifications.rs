@@ -56,7 +56,7 @@ impl Member {
 
     fn command(&self) -> Result<Command> {
         self.server
-            .with_flags(&Vec::from_iter(self.flags.iter().map(String::as_str)))
+            .with_flags(&self.flags.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     /// The exit code and all output of a command.

@@ -35,7 +35,7 @@ fn python() -> Command {
 
 fn succeed(command: &mut Command) -> Result<()> {
     let status = command.status().context("cannot run python3")?;
-    let words = Vec::from_iter(command.get_args().map(|word| word.to_string_lossy()));
+    let words: Vec<_> = command.get_args().map(|word| word.to_string_lossy()).collect();
     ensure!(
         status.success(),
         "python3 {} has ended with {status}",

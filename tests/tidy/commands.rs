@@ -58,7 +58,10 @@ fn documents_name_verbs_and_stages_that_exist() {
     let table = read(&root().join("tests/runner/stages.py"));
     let name = expression(r"(?:Stage|Part)\(\s*'([\w-]+)'");
     let names = name.captures_iter(&table).map(|found| found.extract::<1>().1[0]);
-    let stages = Vec::from_iter(names.chain(["system", "full", "changed"]).map(str::to_owned));
+    let stages: Vec<_> = names
+        .chain(["system", "full", "changed"])
+        .map(str::to_owned)
+        .collect();
     assert!(verbs.contains(&"lint".to_owned()), "{verbs:?}");
     assert!(stages.contains(&"lint".to_owned()), "{stages:?}");
     let verb = expression(r"\./x ([a-z]\S*)");

@@ -92,7 +92,7 @@ fn links_lead_to_headings_that_exist() {
 #[test]
 fn every_page_is_listed() {
     let index = root().join("docs/README.md");
-    let listed = Vec::from_iter(links(&index).into_iter().map(|(target, _)| target));
+    let listed: Vec<_> = links(&index).into_iter().map(|(target, _)| target).collect();
     let mut missing = pages();
     missing.retain(|page| {
         let page = root().join(page);

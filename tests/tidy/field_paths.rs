@@ -70,7 +70,7 @@ fn finds_misspelt_paths() {
             .literals(&line)
             .filter_map(|literal| schema.check(&syntax.segments(literal)))
             .collect();
-        assert_eq!(results, Vec::from_iter(expected), "{literal}");
+        assert_eq!(results, expected.into_iter().collect::<Vec<_>>(), "{literal}");
     };
     check("spec.nodeName", Some(true));
     check("spec.nodename", Some(false));

@@ -198,7 +198,7 @@ fn circles(texts: &BTreeMap<Names, String>) -> Vec<String> {
                 continue;
             };
             let circle = [&there[..], &back[1..]].concat();
-            if reported.insert(BTreeSet::from_iter(circle.clone())) {
+            if reported.insert(circle.clone().into_iter().collect::<BTreeSet<_>>()) {
                 let shown = |(Part::Child(name) | Part::Item(name)): &Part| {
                     [&parent[..], std::slice::from_ref(name)].concat().join("::")
                 };

@@ -42,7 +42,7 @@ fn finds_ledger_rows_without_evidence() {
 }
 
 fn check(row: &str) -> Result<(), String> {
-    match *Vec::from_iter(row.split('\t')) {
+    match *row.split('\t').collect::<Vec<_>>() {
         [_, "present", tests] => tests.split("; ").try_for_each(exists),
         [_, "different" | "inapplicable" | "missing", reason] if !reason.is_empty() => Ok(()),
         _ => Err("needs three columns, a known state, and a test or a reason".to_owned()),

@@ -115,11 +115,10 @@ mod tests {
         sightings.note_connected(of("old"));
         sightings.note_connected(of("new"));
         let taken = sightings.take();
-        let uses = Vec::from_iter(
-            taken
-                .iter()
-                .map(|noted| (&*noted.sighting.signer, noted.used.is_some())),
-        );
+        let uses: Vec<_> = taken
+            .iter()
+            .map(|noted| (&*noted.sighting.signer, noted.used.is_some()))
+            .collect();
         assert_eq!(uses, [("new", false), ("old", true)]);
     }
 }

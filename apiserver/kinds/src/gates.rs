@@ -56,7 +56,7 @@ impl FeatureGates {
                 .iter()
                 .position(|gate| gate.name == name.trim())
                 .ok_or_else(|| {
-                    let names = Vec::from_iter(GATES.iter().map(|gate| gate.name));
+                    let names: Vec<_> = GATES.iter().map(|gate| gate.name).collect();
                     format!("the gate {name} cannot be set; there are {}", names.join(", "))
                 })?;
             let value = value.trim().parse();
@@ -220,7 +220,11 @@ mod tests {
             FeatureGates::default().with_list(" "),
             Ok(FeatureGates::default())
         );
-        let all = Vec::from_iter(GATES.iter().map(|gate| format!("{} = true,", gate.name))).concat();
+        let all = GATES
+            .iter()
+            .map(|gate| format!("{} = true,", gate.name))
+            .collect::<Vec<_>>()
+            .concat();
         assert_eq!(
             FeatureGates {
                 is_preview: true,

@@ -225,7 +225,7 @@ impl RestorationPlanner<'_> {
     fn release_balancer(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
         let key = draft.key;
         let now = self.request.now;
-        let addresses = Vec::from_iter(balanced(earlier));
+        let addresses: Vec<_> = balanced(earlier).collect();
         if draft.is_continued || addresses.is_empty() {
             return;
         }

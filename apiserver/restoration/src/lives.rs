@@ -213,10 +213,9 @@ impl RestorationPlanner<'_> {
 fn restore_managers(object: &mut Value, present: &Value, earlier: &Value) {
     let of = |source: &Value, is_of_status: bool| {
         let all = list_at(source, "metadata.managedFields").iter();
-        Vec::from_iter(
-            all.filter(|manager| (manager["subresource"] == "status") == is_of_status)
-                .cloned(),
-        )
+        all.filter(|manager| (manager["subresource"] == "status") == is_of_status)
+            .cloned()
+            .collect::<Vec<_>>()
     };
     let managers = [of(earlier, false), of(present, true)].concat();
     remove(object, "metadata.managedFields");

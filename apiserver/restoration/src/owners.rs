@@ -128,7 +128,13 @@ impl RestorationPlanner<'_> {
     /// Decides about the present dependents of the objects that go.
     pub(crate) fn follow_dependents(&mut self) {
         let RestorationRequest { now, then, .. } = self.request;
-        let mut open = Vec::from_iter(self.plan.decisions.keys().filter(|key| self.goes(key)).cloned());
+        let mut open: Vec<_> = self
+            .plan
+            .decisions
+            .keys()
+            .filter(|key| self.goes(key))
+            .cloned()
+            .collect();
         while let Some(owner) = open.pop() {
             for entry in now.view.by_owner(now.uid(&owner).unwrap_or_default()) {
                 let key = &entry.object.key;

@@ -1,6 +1,8 @@
 //! Announces the permissions that come back and the restrictions that go. They are desired state like any other, but their removal
 //! may have been a revocation.
 
+use std::collections::BTreeSet;
+
 use api_objects::tree::{list_at, same_at, str_at, strings_at};
 use json_tree::Value;
 use mvcc::Key;
@@ -149,11 +151,11 @@ pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<
 /// Whether a rule allows all that another one does.
 fn includes(rule: &Value, other: &Value) -> bool {
     let covers = |path: &str| {
-        let own = std::collections::BTreeSet::from_iter(strings_at(rule, path));
+        let own: BTreeSet<_> = strings_at(rule, path).into_iter().collect();
         own.contains("*") || strings_at(other, path).iter().all(|word| own.contains(word))
     };
     let has_names = |rule: &Value| !list_at(rule, "resourceNames").is_empty();
-    let names = std::collections::BTreeSet::from_iter(strings_at(rule, "resourceNames"));
+    let names: BTreeSet<_> = strings_at(rule, "resourceNames").into_iter().collect();
     ["verbs", "apiGroups", "resources", "nonResourceURLs"]
         .into_iter()
         .all(covers)
@@ -171,7 +173,7 @@ fn described(rule: &Value) -> String {
 
 /// The first names, and the number of the others. `None` if there are none.
 pub(crate) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
-    let first = Vec::from_iter(names.by_ref().take(NAMED_MAX)).join(", ");
+    let first = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
     match names.count() {
         _ if first.is_empty() => None,
         0 => Some(first),

@@ -137,9 +137,9 @@ impl RestorationPlanner<'_> {
         let RestorationRequest { now, then, way, .. } = self.request;
         let starts = |pod: Value| {
             let statuses = list_at(&pod, "status.containerStatuses").iter();
-            Vec::from_iter(
-                statuses.map(|status| (status["restartCount"].clone(), status["containerID"].clone())),
-            )
+            statuses
+                .map(|status| (status["restartCount"].clone(), status["containerID"].clone()))
+                .collect::<Vec<_>>()
         };
         way == RestoreMode::Restore
             && now.uid(pod) == then.uid(pod)

@@ -47,7 +47,7 @@ impl RestorationPlanner<'_> {
         }
         // Each round relies on the decisions about the owners, which the rounds before have made.
         for round in 0..=LAST_ROUND {
-            let mut own = Vec::from_iter(self.plan.decisions.keys().cloned());
+            let mut own: Vec<_> = self.plan.decisions.keys().cloned().collect();
             own.retain(|key| round_of(key) == round);
             self.leave_to_controllers(&own);
             self.check_needs(&own)?;

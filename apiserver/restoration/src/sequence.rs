@@ -55,7 +55,7 @@ impl<'a> RestorationPlanner<'a> {
 
     /// Adds the warnings that depend on all decisions.
     pub(crate) fn announce(&mut self) {
-        for key in Vec::from_iter(self.plan.decisions.keys().cloned()) {
+        for key in self.plan.decisions.keys().cloned().collect::<Vec<_>>() {
             self.announce_permissions(&key);
             self.announce_lost_claims(&key);
             self.announce_releases(&key);

@@ -49,7 +49,11 @@ fn plain(head: &str) -> Stored {
 
 /// Gives an object a controller, which is written as `API-VERSION KIND NAME UID`.
 fn owned((key, mut tree): Stored, owner: &str) -> Stored {
-    let [version, kind, name, uid] = Vec::from_iter(owner.split(' ')).try_into().expect("four words");
+    let [version, kind, name, uid] = owner
+        .split(' ')
+        .collect::<Vec<_>>()
+        .try_into()
+        .expect("four words");
     tree["metadata"]["ownerReferences"] =
         json!([{"apiVersion": version, "kind": kind, "name": name, "uid": uid, "controller": true}]);
     (key, tree)

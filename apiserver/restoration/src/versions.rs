@@ -158,7 +158,7 @@ impl RestorationPlanner<'_> {
             .position(|version| version.name == from)
             .filter(is_usable);
         if *converted_by_webhook || (way == RestoreMode::Import && own.is_some()) {
-            return Vec::from_iter(own);
+            return own.into_iter().collect::<Vec<_>>();
         }
         let current = [*storage].into_iter().chain(0..versions.len()).find(is_usable);
         current
@@ -269,7 +269,10 @@ impl RestorationPlanner<'_> {
         }
         if self.request.way == RestoreMode::Restore && at(object, "status").is_some() {
             let mut stored = strings_at(object, "status.storedVersions");
-            let missing = Vec::from_iter(used.into_iter().filter(|version| !stored.contains(version)));
+            let missing: Vec<_> = used
+                .into_iter()
+                .filter(|version| !stored.contains(version))
+                .collect();
             stored.extend(missing);
             let stored = json!(stored);
             set(object, "status.storedVersions", stored);

@@ -4,6 +4,7 @@
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -29,7 +30,7 @@ fn read_from(bundle: Option<PathBuf>, folders: &OsString) -> Vec<CertificateDer<
         .flatten();
     // Most entries are links to the same files.
     let files = entries.flatten().map(|entry| entry.path()).chain(bundle);
-    let files = std::collections::BTreeSet::from_iter(files.filter_map(|path| path.canonicalize().ok()));
+    let files: BTreeSet<_> = files.filter_map(|path| path.canonicalize().ok()).collect();
     let mut roots = Vec::new();
     for pem in files
         .iter()
@@ -62,8 +63,12 @@ mod tests {
             std::fs::write(path(name), pem).unwrap();
         }
         let folders = std::env::join_paths([path("missing"), path("more")]).unwrap();
-        let found =
-            |bundle| Vec::from_iter(read_from(Some(path(bundle)), &folders).iter().map(|root| root[0]));
+        let found = |bundle| {
+            read_from(Some(path(bundle)), &folders)
+                .iter()
+                .map(|root| root[0])
+                .collect::<Vec<_>>()
+        };
         assert_eq!([found("bundle"), found("other")], [vec![1, 2], vec![1, 2, 3]]);
     }
 }

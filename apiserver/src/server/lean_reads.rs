@@ -105,7 +105,7 @@ async fn lean_responses_lack_only_the_managed_fields() {
             let items =
                 lines.map(|line| json_tree::parse(line.trim_end_matches(',').as_bytes()).expect("an item"));
             assert_eq!(
-                Vec::from_iter(items),
+                items.into_iter().collect::<Vec<_>>(),
                 expected["items"].as_array().cloned().unwrap_or_default()
             );
         }

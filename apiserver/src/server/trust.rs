@@ -86,9 +86,7 @@ pub(super) fn follow(
     let TransportIdentity::Known(user) = user else {
         return None;
     };
-    let Some(leaf) = chain.first() else {
-        return None;
-    };
+    let leaf = chain.first()?;
     // A node reports its certificates in its Node object.
     let sighting = (!user.name.starts_with("system:node:")).then(|| CredentialUse {
         client: format!("user {} at {}", user.name, peer.to_canonical()),

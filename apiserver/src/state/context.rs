@@ -191,7 +191,10 @@ pub(crate) fn accept(headers: &HeaderMap) -> Arc<str> {
     match (values.next(), values.next()) {
         (None, _) => Arc::default(),
         (Some(only), None) => only.into(),
-        (Some(first), Some(second)) => Vec::from_iter([first, second].into_iter().chain(values))
+        (Some(first), Some(second)) => [first, second]
+            .into_iter()
+            .chain(values)
+            .collect::<Vec<_>>()
             .join(",")
             .into(),
     }

@@ -13,7 +13,7 @@ const BINDINGS: usize = 200;
 /// Binds a policy many times. Each evaluation takes most of the budget of an expression, and is counted in a metric.
 async fn bind_costly_policy(wire: &NetworkedServer) {
     let base = "/apis/admissionregistration.k8s.io/v1";
-    let numbers = format!("{:?}", Vec::from_iter(0..50));
+    let numbers = format!("{:?}", (0..50).collect::<Vec<_>>());
     let expression =
         format!("!{numbers}.all(a, {numbers}.all(b, {numbers}.all(c, object.metadata.name != '')))");
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});

@@ -246,7 +246,10 @@ async fn create_ingresses(api: &mut LoadConnection, numbers: std::ops::Range<u32
             json!({"paths": [{"path": format!("/p{number}"), "pathType": "Prefix", "backend": backend}]});
         let rules =
             [SHARED_HOST, &format!("h{number}.example")].map(|host| json!({"host": host, "http": http}));
-        let tls = Vec::from_iter((number == 0).then(|| json!({"secretName": "web"})));
+        let tls: Vec<_> = (number == 0)
+            .then(|| json!({"secretName": "web"}))
+            .into_iter()
+            .collect();
         let ingress =
             json!({"metadata": {"name": format!("i{number}")}, "spec": {"rules": rules, "tls": tls}});
         create(

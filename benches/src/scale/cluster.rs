@@ -147,7 +147,10 @@ impl SimulatedCluster {
             .iter()
             .map(|one| &one.namespace)
             .collect();
-        let paths = Vec::from_iter(names.into_iter().map(|name| format!("/api/v1/namespaces/{name}")));
+        let paths: Vec<_> = names
+            .into_iter()
+            .map(|name| format!("/api/v1/namespaces/{name}"))
+            .collect();
         let delete =
             |path: &String| EncodedRequest::with_body(http::Method::DELETE, path, "application/json", "{}");
         self.send(paths.iter().map(delete).collect()).await?;

@@ -32,13 +32,12 @@ struct TrustBundlePublisher {
 }
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources, pem: String) {
-    let hash = Vec::from_iter(
-        Sha256::digest(&pem)
-            .iter()
-            .take(12)
-            .map(|byte| format!("{byte:02x}")),
-    )
-    .concat();
+    let hash = Sha256::digest(&pem)
+        .iter()
+        .take(12)
+        .map(|byte| format!("{byte:02x}"))
+        .collect::<Vec<_>>()
+        .concat();
     let queue = WorkQueue::new();
     let bundles = Cache::new();
     let changed = queue.clone();

@@ -175,8 +175,8 @@ fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut MirrorPlan) -> Vec<(Vec<Valu
             .flat_map(|at| [("addresses", true), ("notReadyAddresses", false)].map(|list| (*at, list)))
         {
             let (taken, skipped) = list(at, field).split_at(list(at, field).len().min(room));
-            room = room - taken.len();
-            plan.skipped = plan.skipped + skipped.len();
+            room -= taken.len();
+            plan.skipped += skipped.len();
             for address in taken {
                 let target = address["targetRef"]["uid"].as_str().unwrap_or_default();
                 addresses

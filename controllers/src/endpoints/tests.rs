@@ -210,7 +210,7 @@ fn the_slices_of_an_earlier_service_are_replaced() {
         let owners = slices
             .values()
             .map(|slice| slice["metadata"]["ownerReferences"][0]["uid"].as_str());
-        assert_eq!(Vec::from_iter(owners), [Some("later")]);
+        assert_eq!(owners.into_iter().collect::<Vec<_>>(), [Some("later")]);
         assert_eq!(run(&web, pods, &mut slices), 0);
     }
 }

@@ -475,9 +475,9 @@ mod tests {
             "name": uid,
             "namespace": namespace,
             "uid": uid,
-            "finalizers": Vec::from_iter(deleting_with.map(|(_, name)| name)),
+            "finalizers": deleting_with.map(|(_, name)| name).into_iter().collect::<Vec<_>>(),
             "deletionTimestamp": deleting_with.map(|_| "2026-01-01T00:00:00Z"),
-            "ownerReferences": Vec::from_iter(parts.map(reference)),
+            "ownerReferences": parts.map(reference).collect::<Vec<_>>(),
         }});
         let kind = VersionedKind {
             api_version: "v1".to_owned(),
@@ -521,7 +521,7 @@ mod tests {
         let solid = steps
             .into_iter()
             .filter(|step| graph.solid_owners(&item(step)).is_some());
-        assert_eq!(Vec::from_iter(solid), ["d<o", "d<o<!p"]);
+        assert_eq!(solid.into_iter().collect::<Vec<_>>(), ["d<o", "d<o<!p"]);
     }
 
     #[test]

@@ -424,7 +424,7 @@ mod tests {
         assigned.observe(
             "other",
             &pools,
-            &Vec::from_iter(taken.iter().map(|range| (*range).to_owned())),
+            &taken.iter().map(|range| (*range).to_owned()).collect::<Vec<_>>(),
         );
         assert_eq!(assigned.allocate(("a", &[]), &pools, &is_taken), expect);
         assert!(expect.is_none() || assigned.allocate(("b", &[]), &pools, &is_taken) != expect);

@@ -34,11 +34,10 @@ impl PodRelocation {
             return BTreeMap::new();
         };
         let mut changed = self.anticipate(&mut attempt, snapshot);
-        let earlier = Vec::from_iter(
-            self.pods[..index]
-                .iter()
-                .map(|pod| PlacedPod::new(Arc::clone(pod), [])),
-        );
+        let earlier: Vec<_> = self.pods[..index]
+            .iter()
+            .map(|pod| PlacedPod::new(Arc::clone(pod), []))
+            .collect();
         let mut rejections = BTreeMap::new();
         for (node, state) in snapshot.nodes() {
             let name = &node.metadata.name;
@@ -59,7 +58,7 @@ impl PodRelocation {
                 }
             };
             if let Some(rejection) = rejection {
-                let reasons = Vec::from_iter(rejection.reasons.iter()).join(", ");
+                let reasons = rejection.reasons.iter().collect::<Vec<_>>().join(", ");
                 rejections.insert(
                     name.clone(),
                     format!(

@@ -290,7 +290,7 @@ mod tests {
             });
             json_tree::from_value(pod).unwrap()
         };
-        let pods = Vec::from_iter((0..512).map(pod));
+        let pods: Vec<_> = (0..512).map(pod).collect();
         let mut same = 0;
         for (at, bit) in (0..pods.len()).flat_map(|at| (0..9).map(move |bit| (at, bit))) {
             let one = &pods[at];

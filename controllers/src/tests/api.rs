@@ -122,13 +122,13 @@ impl FakeApi {
         }
         if words.is_empty() {
             // Discovery lists the resources that have objects.
-            let resources = Vec::from_iter(
-                self.0
-                    .borrow()
-                    .objects
-                    .keys()
-                    .map(|(name, _)| json!({ "name": name })),
-            );
+            let resources: Vec<_> = self
+                .0
+                .borrow()
+                .objects
+                .keys()
+                .map(|(name, _)| json!({ "name": name }))
+                .collect();
             return (200, json!({ "resources": resources }).to_string());
         }
         let resource = words[0];

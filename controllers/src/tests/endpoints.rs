@@ -136,7 +136,7 @@ async fn addresses_that_are_not_mirrored_cause_events() {
     let ips = (0..=1000)
         .map(|number| format!("fd00::{number}"))
         .chain(["none".to_owned()]);
-    let subset = json!({ "addresses": Vec::from_iter(ips.map(|ip| json!({ "ip": ip }))) });
+    let subset = json!({ "addresses": ips.map(|ip| json!({ "ip": ip })).collect::<Vec<_>>() });
     api.merge("services", "db", json!({ "metadata": { "namespace": "a" } }));
     api.merge(
         "endpoints",

@@ -112,7 +112,9 @@ async fn each_zone_has_its_own_turn_and_a_disruption_cancels_no_eviction() {
         report(&api, "a0", "True");
         let pods = api.all("pods");
         assert_eq!(
-            Vec::from_iter(pods.iter().map(|pod| &pod["metadata"]["name"])),
+            pods.iter()
+                .map(|pod| &pod["metadata"]["name"])
+                .collect::<Vec<_>>(),
             ["a0", "a2", "a3"]
         );
     }

@@ -21,11 +21,10 @@ async fn the_bundle_of_the_server_follows_its_ca_and_leaves_other_signers_alone(
         json!({ "spec": { "signerName": "a.io/b", "trustBundle": "foreign" } }),
     );
     let contents = || {
-        Vec::from_iter(
-            api.all(BUNDLES)
-                .iter()
-                .map(|bundle| bundle["spec"]["trustBundle"].clone()),
-        )
+        api.all(BUNDLES)
+            .iter()
+            .map(|bundle| bundle["spec"]["trustBundle"].clone())
+            .collect::<Vec<_>>()
     };
     for pem in ["old", "new"] {
         let _leading = Spy::lead(

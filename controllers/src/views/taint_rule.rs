@@ -20,7 +20,7 @@ pub(crate) struct TaintRuleIndex;
 
 impl TreeIndexer for TaintRuleIndex {
     fn groups(rule: &Value) -> Vec<String> {
-        Vec::from_iter(selector(rule).map(|parts| parts.join(" ")))
+        selector(rule).map(|parts| parts.join(" ")).into_iter().collect()
     }
 }
 

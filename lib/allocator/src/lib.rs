@@ -200,7 +200,7 @@ mod tests {
         }
         let all_allocated = std::sync::Barrier::new(THREADS);
         let hold = || {
-            let blocks = Vec::from_iter((0..13).map(|step| vec![7_u8; 90_000 + step * 35_000]));
+            let blocks: Vec<_> = (0..13).map(|step| vec![7_u8; 90_000 + step * 35_000]).collect();
             all_allocated.wait();
             assert!(blocks.iter().all(|block| block.last() == Some(&7)));
         };

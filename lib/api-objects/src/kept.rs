@@ -73,7 +73,11 @@ impl DatasetLineage {
 
 /// Adds the newest of the former copies to a volume.
 pub fn record_former(volume: &mut Value, newest: FormerDataset) {
-    let all = Vec::from_iter([newest].into_iter().chain(former(volume)).take(FORMER_MAX));
+    let all: Vec<_> = [newest]
+        .into_iter()
+        .chain(former(volume))
+        .take(FORMER_MAX)
+        .collect();
     volume["metadata"]["annotations"][FORMER] = serde_json::to_string(&all).expect("plain data").into();
 }
 
@@ -88,7 +92,7 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Opti
     let item = |(place, changed): (&Dataset, Timestamp)| {
         format!("{}={}", place.directory(), changed.as_millisecond())
     };
-    let items = Vec::from_iter(kept.take(LISTED_MAX).map(item));
+    let items: Vec<_> = kept.take(LISTED_MAX).map(item).collect();
     (!items.is_empty()).then(|| items.join(","))
 }
 

@@ -45,8 +45,10 @@ pub fn confine(resource: &str, object: &mut Value) -> Vec<String> {
             vec!["is suspended".to_owned()]
         }
         "services" => confine_service(object),
-        "storageclasses.storage.k8s.io" => Vec::from_iter(confine_class(object)),
-        "endpoints" | "endpointslices.discovery.k8s.io" => Vec::from_iter(confine_endpoints(object)),
+        "storageclasses.storage.k8s.io" => confine_class(object).into_iter().collect::<Vec<_>>(),
+        "endpoints" | "endpointslices.discovery.k8s.io" => {
+            confine_endpoints(object).into_iter().collect::<Vec<_>>()
+        }
         _ => Vec::new(),
     }
 }

@@ -62,7 +62,7 @@ mod tests {
             let found = [VolumeAffinity, Claim, Labels, Resources, Taints]
                 .into_iter()
                 .filter(|one| one.is_in(message));
-            assert_eq!(Vec::from_iter(found), expected, "{message}");
+            assert_eq!(found.into_iter().collect::<Vec<_>>(), expected, "{message}");
         }
     }
 }

@@ -302,7 +302,7 @@ impl UntypedCache {
     }
 
     fn replace(&self, objects: Vec<Arc<dyn ReflectedObject>>, unreadable: UnreadableObjects, position: u64) {
-        let mut incoming = Vec::from_iter(objects.into_iter().map(|object| (object.key(), object)));
+        let mut incoming: Vec<_> = objects.into_iter().map(|object| (object.key(), object)).collect();
         incoming.sort_by(|(one, _), (other, _)| one.cmp(other));
         let is_deleted = |old: &&ObjectSlot| {
             incoming.binary_search_by(|(key, _)| key.cmp(old.key())).is_err()

@@ -204,7 +204,7 @@ fn an_owner_that_is_passed_over_keeps_its_turn() {
     assert_eq!(turns.pop_chosen(|_, _| None), None);
     assert_eq!((turns.count(), turns.count_of("b")), (5, 2));
     assert_eq!(
-        Vec::from_iter(std::iter::from_fn(|| turns.pop())).join(" "),
+        std::iter::from_fn(|| turns.pop()).collect::<Vec<_>>().join(" "),
         "a1 c1 b1 a2 b3"
     );
 }

@@ -32,7 +32,7 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// # Errors
 /// The name has no address, or all have failed. The error is then the first one.
 pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let addresses = Vec::from_iter(tokio::net::lookup_host(host).await?);
+    let addresses: Vec<_> = tokio::net::lookup_host(host).await?.collect();
     let stream = race(addresses, TcpStream::connect::<SocketAddr>).await?;
     // It fails only for a connection that is already broken, which the first write reports.
     let _ = stream.set_nodelay(true);
@@ -142,7 +142,7 @@ mod tests {
             ("4r 6r", "0 refuses after 0"),
             ("", "the name has no address after 0"),
         ] {
-            let words = Vec::from_iter(addresses.split_whitespace());
+            let words: Vec<_> = addresses.split_whitespace().collect();
             let ip = |word: &str| match &word[..1] {
                 "4" => IpAddr::from(Ipv4Addr::LOCALHOST),
                 _ => IpAddr::from(Ipv6Addr::LOCALHOST),

@@ -381,8 +381,13 @@ fn names_are_interned_until_the_table_is_full() {
             .into_iter()
             .all(|text| !is_interned(&text.into()))
     );
-    let name =
-        |number: usize| String::from_iter(number.to_string().bytes().map(|digit| char::from(digit + 49)));
+    let name = |number: usize| {
+        number
+            .to_string()
+            .bytes()
+            .map(|digit| char::from(digit + 49))
+            .collect::<String>()
+    };
     let keys: Vec<JsonKey> = (0..3 * NAMES_MAX).map(|number| name(number).into()).collect();
     assert!(
         keys.iter()

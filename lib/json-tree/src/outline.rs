@@ -75,7 +75,7 @@ pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
                 });
                 open = spans.len() as u32 - 1;
                 count = 1;
-                level = level + 1;
+                level += 1;
                 outline.depth = outline.depth.max(level);
             }
         } else if text[at - 1] | 0x20 == b'{' {
@@ -89,7 +89,7 @@ pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
             let around = std::mem::replace(&mut spans[open as usize], span);
             open = around.next;
             count = around.count;
-            level = level - 1;
+            level -= 1;
         }
         ControlFlow::Continue(())
     });
@@ -162,7 +162,7 @@ impl OutlineScanner<'_> {
                 self.disorders += 1;
             }
             at = self.value(text, key.end + 2, level)?;
-            count = count + 1;
+            count += 1;
             previous = key;
             match *text.get(at)? {
                 b',' => {}

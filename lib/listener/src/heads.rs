@@ -104,7 +104,7 @@ impl HeadMeter {
                 }
                 StreamPosition::Content(left) => {
                     let skipped = bytes.len().min(*left);
-                    *left = *left - skipped;
+                    *left -= skipped;
                     bytes = &bytes[skipped..];
                 }
                 StreamPosition::FrameStart(start, at) => {

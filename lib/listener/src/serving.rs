@@ -166,14 +166,16 @@ async fn supervise<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
     stop: &CancellationToken,
 ) {
     // The set polls these only after they were woken. Each takes a lock, and that of `stop` belongs to all connections.
-    let mut interruption = FuturesUnordered::from_iter([async {
+    let mut interruption = [async {
         tokio::select! {
             biased;
             () = activity.closing.cancelled() => false,
             () = stop.cancelled() => true,
             was_used = idleness(activity, limits) => was_used,
         }
-    }]);
+    }]
+    .into_iter()
+    .collect::<FuturesUnordered<_>>();
     let ending = async {
         tokio::select! {
             biased;

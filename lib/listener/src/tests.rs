@@ -187,8 +187,11 @@ async fn some_handshakes_end_however_fast_clients_retry_and_a_new_client_is_neve
     for host in [|_| 1, |number| number] {
         let connections = ConnectionTracker::authenticating("test", 8, 8);
         let all: Vec<_> = (0..100).map(|number| admit(&connections, host(number))).collect();
-        let open =
-            |all: &[TrackedConnection]| Vec::from_iter((0..all.len()).filter(|at| !is_closed(&all[*at])));
+        let open = |all: &[TrackedConnection]| {
+            (0..all.len())
+                .filter(|at| !is_closed(&all[*at]))
+                .collect::<Vec<_>>()
+        };
         assert_eq!(open(&all), [0, 1, 2, 3, 96, 97, 98, 99]);
         sleep(Duration::from_secs(10)).await;
         let _later = admit(&connections, host(100));

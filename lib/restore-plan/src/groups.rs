@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 /// Divides claims into groups, such that no pod has claims of two groups.
 pub fn groups(pods: &[Vec<String>], claims: &[String]) -> Vec<Vec<String>> {
-    let mut left = BTreeSet::from_iter(claims.iter().cloned());
+    let mut left: BTreeSet<_> = claims.iter().cloned().collect();
     let mut groups = Vec::new();
     while let Some(first) = left.pop_first() {
         groups.push(linked(pods, vec![first], &mut |claim| left.remove(claim)));

@@ -119,7 +119,11 @@ pub fn plan(request: &RestoreRequest, inventory: &RestoreInventory) -> RestorePl
     let of_group = |group: &Vec<VolumeStates>| {
         let chosen = volumes::choose(request, group, is_undo);
         assert_eq!(chosen.len(), group.len(), "each volume has one choice");
-        Vec::from_iter(group.iter().map(|volume| volume.claim.clone()).zip(chosen))
+        group
+            .iter()
+            .map(|volume| volume.claim.clone())
+            .zip(chosen)
+            .collect::<Vec<_>>()
     };
     RestorePlan {
         objects: objects::choose(&inventory.objects),

@@ -56,7 +56,11 @@ fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
                 changed: Some(time),
             }),
             (_, Ok(time)) => {
-                let partners = Vec::from_iter(word.ends_with('+').then(|| VolumeName::new(other)));
+                let partners: Vec<_> = word
+                    .ends_with('+')
+                    .then(|| VolumeName::new(other))
+                    .into_iter()
+                    .collect();
                 backups.push(BackupCandidate {
                     id: SnapshotId::new(&word[..1]),
                     time,
@@ -97,7 +101,7 @@ fn chosen(moment: RestorePoint, group: Vec<VolumeStates>) -> String {
             ..RestoreInventory::default()
         },
     );
-    Vec::from_iter(plan.volumes.into_iter().map(word)).join(" ")
+    plan.volumes.into_iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// The moment is second 5 and revision 7.
@@ -226,14 +230,18 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
         ("without volumes", "1m 7m", "6", "1m"),
         ("a scheduled backup", "2s 4m 5s", "3", "2s"),
     ] {
-        let all = Vec::from_iter(all.split(' ').map(backup));
+        let all: Vec<_> = all.split(' ').map(backup).collect();
         let named = NamedBackup {
             end: time("3"),
             manual_until: time(manual_until),
         };
         let found = backups::eligible(&all, None, Some(named));
         assert_eq!(
-            Vec::from_iter(found.iter().map(|one| one.id.as_str())).join(" "),
+            found
+                .iter()
+                .map(|one| one.id.as_str())
+                .collect::<Vec<_>>()
+                .join(" "),
             expected,
             "{case}"
         );
@@ -242,10 +250,10 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
 
 #[test]
 fn claims_that_share_pods_form_a_group() {
-    let names = |letters: &str| Vec::from_iter(letters.chars().map(String::from));
+    let names = |letters: &str| letters.chars().map(String::from).collect::<Vec<_>>();
     let found = groups(&["ab", "cb", "dx", "xe"].map(names), &names("abcde"));
     assert_eq!(
-        Vec::from_iter(found.iter().map(|group| group.concat())),
+        found.iter().map(|group| group.concat()).collect::<Vec<_>>(),
         ["abc", "d", "e"]
     );
 }

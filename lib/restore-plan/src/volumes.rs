@@ -116,7 +116,7 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
         return undone;
     }
     let bound = request.bound_on_nodes();
-    let on_nodes = Vec::from_iter(group.iter().map(|volume| volume.on_nodes(bound?)));
+    let on_nodes: Vec<_> = group.iter().map(|volume| volume.on_nodes(bound?)).collect();
     let all = on_nodes
         .iter()
         .cloned()
@@ -137,7 +137,10 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
     if group.iter().any(|volume| volume.backups.is_none()) {
         return vec![DataChoice::Undecided; group.len()];
     }
-    let saved = Vec::from_iter(group.iter().map(|volume| volume.best_backup(request, group)));
+    let saved: Vec<_> = group
+        .iter()
+        .map(|volume| volume.best_backup(request, group))
+        .collect();
     let gains = |((data, backup), volume): ((&DataChoice, &Option<&BackupCandidate>), &VolumeStates)| {
         let time = backup
             .map(|backup| backup.time)

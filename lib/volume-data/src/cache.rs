@@ -46,7 +46,7 @@ impl CachedStorage {
 
     /// Removes the files that this backup has not needed. It blocks.
     pub fn trim(&self) {
-        let used = BTreeSet::from_iter(lock(&self.used).keys().map(|id| self.path(*id)));
+        let used: BTreeSet<_> = lock(&self.used).keys().map(|id| self.path(*id)).collect();
         let present = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         present
             .map(|file| file.path())

@@ -41,7 +41,10 @@ pub struct OrderRecord {
 impl OrderRecord {
     pub fn new(namespace: &str, hosts: &BTreeSet<String>, time: Timestamp) -> Self {
         let hosts = digest(
-            Vec::from_iter(hosts.iter().map(String::as_str))
+            hosts
+                .iter()
+                .map(String::as_str)
+                .collect::<Vec<_>>()
                 .join(" ")
                 .as_bytes(),
         );

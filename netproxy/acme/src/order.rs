@@ -75,7 +75,7 @@ pub async fn certificate(
     account: &Account,
     hosts: &BTreeSet<String>,
 ) -> Result<PemKeyPair, AcmeOrderError> {
-    let identifiers = Vec::from_iter(hosts.iter().cloned().map(Identifier::Dns));
+    let identifiers: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
     let completing = async {
         solver::publish(client, &challenges(&mut order).await?)

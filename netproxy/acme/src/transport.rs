@@ -86,7 +86,7 @@ impl HttpClient for AcmeTransport {
 /// The text of an error with those of its causes.
 pub fn causes(error: &(dyn Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |error| (*error).source());
-    Vec::from_iter(chain.map(ToString::to_string)).join(": ")
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Reads `Retry-After`, which has seconds or a date.

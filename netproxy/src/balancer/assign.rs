@@ -55,7 +55,7 @@ pub async fn withdraw(client: Client) {
                 continue;
             };
             let key = service.metadata.key();
-            let addresses = Vec::from_iter(plan::present(service));
+            let addresses: Vec<_> = plan::present(service).collect();
             tracing::info!(service = %key, ?addresses, "the built-in load balancer is disabled and leaves a Service");
             is_done &= write(&client, &key, &patch).await.is_some();
         }

@@ -82,7 +82,11 @@ impl NameserverHealth {
         };
         problems::note(
             trouble,
-            Vec::from_iter(servers.iter().map(ToString::to_string)).join(", "),
+            servers
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(", "),
         );
     }
 

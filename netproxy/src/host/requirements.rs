@@ -77,7 +77,10 @@ impl NetworkRequirements {
     pub(super) async fn examine(&self) -> Vec<HostFault> {
         let filters_bridges = has_bridge_filter() || has_module("br_netfilter").await;
         if !nix::unistd::geteuid().is_root() {
-            return Vec::from_iter((!filters_bridges).then(|| self.no_bridge_filter()));
+            return (!filters_bridges)
+                .then(|| self.no_bridge_filter())
+                .into_iter()
+                .collect::<Vec<_>>();
         }
         let mut faults = self.missing(filters_bridges).await;
         for range in &self.pods {
@@ -98,7 +101,10 @@ impl NetworkRequirements {
 
     /// What the kernel and the host's programs cannot do.
     pub(super) async fn missing(&self, filters_bridges: bool) -> Vec<HostFault> {
-        let mut faults = Vec::from_iter((!filters_bridges).then(|| self.no_bridge_filter()));
+        let mut faults: Vec<_> = (!filters_bridges)
+            .then(|| self.no_bridge_filter())
+            .into_iter()
+            .collect();
         faults.extend(
             self.check_nftables()
                 .await

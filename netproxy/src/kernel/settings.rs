@@ -230,7 +230,7 @@ mod tests {
             format!("0 00 0 00 fe80 00000400 00000001 00000000 {flags} {device:>8}\n")
         };
         let routes = route("00450003", "eth0") + &route("00000003", "eth1") + &route("00040001", "cni0");
-        assert_eq!(Vec::from_iter(advertised(&routes)), ["eth0"]);
+        assert_eq!(advertised(&routes).collect::<Vec<_>>(), ["eth0"]);
     }
 
     #[test]

@@ -128,7 +128,7 @@ mod tests {
                 view.remove(&name);
                 view.extend(budgets.is_left_out("a", &name).then_some(name));
             }
-            let sorted = BTreeSet::from_iter(weights.iter().map(|(a, b)| (b, a)));
+            let sorted: BTreeSet<_> = weights.iter().map(|(a, b)| (b, a)).collect();
             let mut total = 0;
             let beyond = sorted.into_iter().skip_while(|(weight, _)| {
                 total += **weight;

@@ -327,7 +327,11 @@ mod tests {
                 .unwrap()
                 .source_ranges;
             assert_eq!(
-                Vec::from_iter(ranges.iter().map(IpRange::to_string)).join(" "),
+                ranges
+                    .iter()
+                    .map(IpRange::to_string)
+                    .collect::<Vec<_>>()
+                    .join(" "),
                 expect,
                 "{field:?} {annotation}"
             );

@@ -161,8 +161,11 @@ mod tests {
         let node = addresses("10.0.0.5 fd00::5");
         let host = addresses("192.0.2.5 10.0.0.5 fd00::5");
         let chosen = NodeExposure::new(ranges(open), &node, &addresses(external), &host).balancers;
-        let shown =
-            chosen.map(|all| Vec::from_iter(all.iter().map(|one| format!("{}@{}", one.shown, one.served))));
+        let shown = chosen.map(|all| {
+            all.iter()
+                .map(|one| format!("{}@{}", one.shown, one.served))
+                .collect::<Vec<_>>()
+        });
         assert_eq!(shown.map_or("default".to_owned(), |all| all.join(" ")), expected);
     }
 

@@ -245,7 +245,12 @@ impl ServiceModel {
         const LEFT_OUT: &str = "the Service is not served, because the Services of its namespace together have too many \
                                 addresses, ports and backends; use fewer, or another namespace";
         let Some(service) = self.services.get(id) else {
-            return Vec::from_iter(self.left_out.contains_key(id).then(|| LEFT_OUT.to_owned()));
+            return self
+                .left_out
+                .contains_key(id)
+                .then(|| LEFT_OUT.to_owned())
+                .into_iter()
+                .collect::<Vec<_>>();
         };
         let addresses = service.external.len();
         let backends = backends_max(service);
@@ -399,7 +404,11 @@ impl ServiceModel {
                 .iter()
                 .copied()
                 .find(|address| IpFamily::of(*address) == family);
-            let own = Vec::from_iter(own.zip(port.node_port).map(SocketAddr::from));
+            let own: Vec<_> = own
+                .zip(port.node_port)
+                .map(SocketAddr::from)
+                .into_iter()
+                .collect();
             return (own.clone(), own);
         }
         let local: Vec<&PortEndpoint> = endpoints

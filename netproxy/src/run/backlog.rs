@@ -192,7 +192,7 @@ impl SyncBacklog {
                 .or(changes.first_key_value())
                 .expect("a waiting Service has a change")
                 .0;
-            let mut needed = Vec::from_iter(self.take(id, key));
+            let mut needed: Vec<_> = self.take(id, key).into_iter().collect();
             self.waiting
                 .entry(id.clone())
                 .and_modify(|waiting| waiting.next = Some(key));

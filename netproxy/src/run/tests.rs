@@ -50,12 +50,11 @@ impl Simulated {
         }
         host.sockets.retain(|_, _| !is_reset);
         let sockets = |one: &Frontend| {
-            Vec::from_iter(
-                one.cluster
-                    .iter()
-                    .chain(&one.external)
-                    .map(|ip| (*ip, one.port.port)),
-            )
+            one.cluster
+                .iter()
+                .chain(&one.external)
+                .map(|ip| (*ip, one.port.port))
+                .collect::<Vec<_>>()
         };
         for old in changes.iter().flat_map(|change| &change.old) {
             sockets(old)

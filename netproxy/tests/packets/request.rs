@@ -86,7 +86,7 @@ pub fn request(net: &Net, flow: Flow, from: &str, to: SocketAddr, answer: &str) 
         if source.is_empty() {
             outcome
         } else {
-            format!("{outcome} {}", Vec::from_iter(sources).join("+"))
+            format!("{outcome} {}", sources.into_iter().collect::<Vec<_>>().join("+"))
         }
     })
 }

@@ -94,7 +94,10 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
         .filter(|letter| *letter != '-')
         .flat_map(|letter| {
             let hint = |policy, is_near: bool, near: &str| {
-                Vec::from_iter(has(policy).then(|| if is_near { near } else { "far" }.to_owned()))
+                has(policy)
+                    .then(|| if is_near { near } else { "far" }.to_owned())
+                    .into_iter()
+                    .collect::<Vec<_>>()
             };
             endpoints(
                 net,

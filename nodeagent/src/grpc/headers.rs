@@ -200,7 +200,7 @@ fn decompress(bytes: &[u8]) -> Option<Vec<u8>> {
         .flat_map(|byte| (0..8).rev().map(move |at| usize::from(byte >> at & 1)))
     {
         code = code << 1 | bit;
-        length = length + 1;
+        length += 1;
         // The codes of one length follow those of the shorter ones.
         let mut first = 0;
         for (bits, characters) in SHORT_CODES {

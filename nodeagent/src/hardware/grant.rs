@@ -174,7 +174,7 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
                 .iter_mut()
                 .filter(|unit| *is_brief && share.units.contains_key(&unit.id))
             {
-                unit.free = unit.free + share.units[&unit.id];
+                unit.free += share.units[&unit.id];
                 unit.is_reusable = true;
             }
             grant.0.push(ContainerAssignment {

@@ -116,8 +116,8 @@ pub(super) fn take(
         let mut cores = BTreeMap::<u32, (u64, u64)>::new();
         for (core, unit) in units.iter().filter_map(|unit| Some((unit.core?, unit))) {
             let (size, free) = cores.entry(core).or_default();
-            *size = *size + unit.size;
-            *free = *free + unit.free;
+            *size += unit.size;
+            *free += unit.free;
         }
         let cost = |unit: &HardwareUnit| {
             let splits = unit
@@ -139,8 +139,8 @@ pub(super) fn take(
             break;
         };
         let amount = wanted.min(unit.free);
-        unit.free = unit.free - amount;
-        wanted = wanted - amount;
+        unit.free -= amount;
+        wanted -= amount;
         begun = unit.core;
         taken.insert(unit.id.clone(), amount);
     }

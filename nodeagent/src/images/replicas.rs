@@ -64,7 +64,7 @@ impl IncomingBlobs {
         });
         let mut all = self.0.lock().expect("no panic while held");
         all.retain(|other| other.strong_count() > 0);
-        let earlier = Vec::from_iter(all.iter().filter_map(Weak::upgrade));
+        let earlier: Vec<_> = all.iter().filter_map(Weak::upgrade).collect();
         all.push(Arc::downgrade(&transfer));
         let own = total(earlier.iter().filter(|other| other.uploader == transfer.uploader));
         (transfer, total(earlier.iter()), own)
@@ -117,11 +117,10 @@ impl ImageReplicaStore {
         // A transfer is dropped only after its lease exists, so each upload is counted.
         let (_transfer, of_all, of_uploader) = self.transfers.begin(Some(uploader), blob.size);
         let leases = self.upload_leases(uploader).await?.into_iter();
-        let others = BTreeSet::from_iter(
-            leases
-                .map(|(_, other)| other)
-                .filter(|other| other.digest != blob.digest),
-        );
+        let others: BTreeSet<_> = leases
+            .map(|(_, other)| other)
+            .filter(|other| other.digest != blob.digest)
+            .collect();
         let sizes = others.iter().map(|other| other.size).chain([of_uploader]);
         if sizes.fold(blob.size, u64::saturating_add) > bytes_max || others.len() >= UPLOADS_MAX {
             return Err(ContentStoreError::NoRoom(format!(
@@ -179,7 +178,7 @@ impl ImageReplicaStore {
             ];
             self.store.create_lease(&id, labels.into()).await?;
         }
-        let held = BTreeSet::from_iter(held.unwrap_or_default());
+        let held: BTreeSet<_> = held.unwrap_or_default().into_iter().collect();
         let mut missing = Vec::new();
         for ImageBlob { digest, .. } in blobs {
             if !held.contains(digest) {
@@ -364,7 +363,7 @@ fn overdue(
     (kept, listed): (&[String], &[String]),
     now: Instant,
 ) -> Vec<String> {
-    let listed = BTreeSet::from_iter(listed);
+    let listed: BTreeSet<_> = listed.iter().collect();
     let since = |image: &String| (image.clone(), unlisted.get(image).copied().unwrap_or(now));
     *unlisted = kept
         .iter()
@@ -385,7 +384,7 @@ mod tests {
     fn an_image_is_released_only_after_it_was_unlisted_without_a_break() {
         let began = Instant::now();
         let mut unlisted = BTreeMap::new();
-        let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let mut at = |minutes: u64, kept: &str, listed: &str| {
             let now = began + Duration::from_secs(minutes * 60);
             overdue(&mut unlisted, (&words(kept), &words(listed)), now).join(" ")

@@ -266,7 +266,11 @@ fn conditions(observation: &NodeObservation, old: &[NodeCondition]) -> Vec<NodeC
 fn images(images: &[Image]) -> Vec<ContainerImage> {
     let shown = |image: &Image| {
         let all = || image.repo_digests.iter().chain(&image.repo_tags);
-        let names = Vec::from_iter(all().filter(|name| !is_pushed(name)).take(NAMES_MAX).cloned());
+        let names: Vec<_> = all()
+            .filter(|name| !is_pushed(name))
+            .take(NAMES_MAX)
+            .cloned()
+            .collect();
         (!names.is_empty() || all().next().is_none()).then(|| ContainerImage {
             names: Some(names),
             size_bytes: i64::try_from(image.size).ok(),
@@ -312,7 +316,7 @@ mod tests {
             .map(image),
         );
         assert_eq!(
-            Vec::from_iter(listed.into_iter().map(|image| image.names)),
+            listed.into_iter().map(|image| image.names).collect::<Vec<_>>(),
             [Some(vec!["r/c:1".to_owned()])]
         );
     }

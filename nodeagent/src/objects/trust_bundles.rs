@@ -104,7 +104,10 @@ fn selected(
         .and_then(|selector| json_tree::to_value(selector).ok());
     let selector = selector.and_then(|selector| json_tree::from_value::<LabelSelector>(selector).ok());
     let bundles = match (&source.name, &source.signer_name, selector) {
-        (Some(name), ..) => Vec::from_iter(cache.get(&ObjectKey::new("", name))),
+        (Some(name), ..) => cache
+            .get(&ObjectKey::new("", name))
+            .into_iter()
+            .collect::<Vec<_>>(),
         (None, Some(signer), Some(selector)) => cache
             .group(signer)
             .into_iter()
@@ -121,7 +124,9 @@ fn selected(
     let blocks = bundles
         .iter()
         .flat_map(|bundle| pem::blocks(bundle.spec.trust_bundle.as_bytes()));
-    Ok(BTreeSet::from_iter(blocks.map(|block| block.to_string()))
+    Ok(blocks
+        .map(|block| block.to_string())
+        .collect::<BTreeSet<_>>()
         .into_iter()
         .collect())
 }
@@ -133,7 +138,7 @@ fn a_source_gets_each_selected_certificate_once() {
         let blocks = contents
             .iter()
             .map(|one| format!("-----BEGIN CERTIFICATE-----\n{one}\n-----END CERTIFICATE-----\n"));
-        Vec::from_iter(blocks).concat()
+        blocks.into_iter().collect::<Vec<_>>().concat()
     };
     let cache = Cache::<ClusterTrustBundle>::new();
     for (name, signer, contents) in [

@@ -273,7 +273,8 @@ impl Supervisor {
                     }
                     let held = Arc::new(self.resizes.held(&uid).expect("the resize waits").clone());
                     handle.desired.send_modify(|desired| {
-                        (desired.pod, desired.deferred) = (held, Some(refusal.message))
+                        desired.pod = held;
+                        desired.deferred = Some(refusal.message);
                     });
                 }
                 Err(_) => {}

@@ -174,12 +174,11 @@ mod tests {
             });
             let needed = needed.iter().map(|id| (*id).to_owned()).collect();
             let unused = collector.unused(images.into(), &needed, &settings, Timestamp::constant(second, 0));
-            Vec::from_iter(
-                unused
-                    .iter()
-                    .map(|one| format!("{}{}", one.id, if one.is_old { "!" } else { "" })),
-            )
-            .join(" ")
+            unused
+                .iter()
+                .map(|one| format!("{}{}", one.id, if one.is_old { "!" } else { "" }))
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         assert_eq!(at(0, &[]), "");
         assert_eq!(at(119, &["b"]), "");

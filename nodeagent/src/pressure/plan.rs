@@ -316,6 +316,6 @@ mod tests {
         let end =
             "available: 1Ki. Container b was using 2Mi, request is 1Mi, has larger consumption of memory. ";
         assert!(message.ends_with(end), "{message}");
-        assert_eq!(Vec::from_iter(annotations.values()), ["b", "2Mi", "memory"]);
+        assert_eq!(annotations.values().collect::<Vec<_>>(), ["b", "2Mi", "memory"]);
     }
 }

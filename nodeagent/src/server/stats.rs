@@ -92,7 +92,7 @@ pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
         .into_iter()
         .filter(|(_, observed)| observed.running().next().is_some());
     let shared = Arc::clone(&agent.shared);
-    let pods = Vec::from_iter(running.map(|(pod, _)| pod));
+    let pods: Vec<_> = running.map(|(pod, _)| pod).collect();
     let read = async {
         // At most one thread waits for a file server.
         let guard = agent.shared.locks.lock("volume-stats").await;

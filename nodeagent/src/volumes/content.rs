@@ -187,10 +187,11 @@ mod tests {
             let items = ProjectedKeys::new(Some(&chosen), Some(optional), 0o644);
             assert_eq!(items.without_object("secret", "s").is_ok(), optional);
             match items.of(&PayloadBudget::new(&AtomicUsize::new(0)), all, "secret") {
-                Ok(files) => {
-                    Vec::from_iter(files.iter().map(|(path, file)| format!("{path} {:o}", file.mode)))
-                        .join(", ")
-                }
+                Ok(files) => files
+                    .iter()
+                    .map(|(path, file)| format!("{path} {:o}", file.mode))
+                    .collect::<Vec<_>>()
+                    .join(", "),
                 Err(error) => error.to_string(),
             }
         };

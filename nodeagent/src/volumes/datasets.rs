@@ -440,7 +440,7 @@ pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
     } else {
         tokio::fs::read(mountinfo::PATH).await?
     };
-    let mounts = Arc::new(Vec::from_iter(mountinfo::parse(&table)));
+    let mounts = Arc::new(mountinfo::parse(&table).collect::<Vec<_>>());
     let mut result = Ok(());
     for place in places {
         let Some(copy) = lock(shared, &place).now_or_never() else {

@@ -127,7 +127,7 @@ pub(super) async fn await_ending_pods(
         .list::<Pod>(&resource, namespace, &[("fieldSelector", &own)])
         .await;
     let Ok(pods) = listed else { return Ok(()) };
-    let holders = Vec::from_iter(pods.items.iter().filter(|pod| has_mounted(pod)));
+    let holders: Vec<_> = pods.items.iter().filter(|pod| has_mounted(pod)).collect();
     let is_ending = |pod: &&Pod| {
         pod.metadata
             .deletion_timestamp

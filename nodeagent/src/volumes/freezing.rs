@@ -106,7 +106,7 @@ mod tests {
             table += &format!("1 1 8:1 / {point} rw - ext4 {source} rw\n");
             assert_eq!(
                 too_early(table.as_bytes(), Path::new("/v")),
-                Vec::from_iter(expected.iter().map(PathBuf::from))
+                expected.iter().map(PathBuf::from).collect::<Vec<_>>()
             );
         }
     }

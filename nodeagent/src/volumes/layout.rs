@@ -392,7 +392,12 @@ mod tests {
             .set(ClaimFact::Copy, copy)
             .expect("recorded");
         }
-        let found = || Vec::from_iter(pods_with(folder.path(), &place, &source).expect("readable"));
+        let found = || {
+            pods_with(folder.path(), &place, &source)
+                .expect("readable")
+                .into_iter()
+                .collect::<Vec<_>>()
+        };
         assert_eq!(found(), ["earlier", "new"]);
         release(&pod_dir("new")).expect("released");
         assert_eq!(found(), ["earlier"]);

@@ -41,7 +41,12 @@ pub fn tmpfs(path: &Path, size: Option<u64>) -> Result<(), VolumeError> {
 
 fn without_swap<E>(size: Option<u64>, mut mount: impl FnMut(String) -> Result<(), E>) -> Result<(), E> {
     let size = size.map(|size| format!("size={size}"));
-    let options = Vec::from_iter(size.as_deref().into_iter().chain(["noswap"])).join(",");
+    let options = size
+        .as_deref()
+        .into_iter()
+        .chain(["noswap"])
+        .collect::<Vec<_>>()
+        .join(",");
     // Kernels before 6.4 and user namespaces refuse the option.
     mount(options).or_else(|_| mount(size.unwrap_or_default()))
 }
@@ -224,7 +229,10 @@ mod tests {
             .iter()
             .map(|one| one.0)
             .chain(PREFERENCES.iter().map(|one| one.0));
-        assert_eq!(Vec::from_iter(names), api_objects::provisioning::MOUNT_OPTIONS);
+        assert_eq!(
+            names.into_iter().collect::<Vec<_>>(),
+            api_objects::provisioning::MOUNT_OPTIONS
+        );
     }
 
     #[test]

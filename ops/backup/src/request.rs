@@ -162,7 +162,7 @@ impl BackupReport {
             Some((dir, Err(failure)))
                 if failure.code() == FailureCode::Permission as u8 && crate::files::is_url(dir) =>
             {
-                (Vec::from_iter(open.clone()), None)
+                (open.clone().into_iter().collect::<Vec<_>>(), None)
             }
             Some((_, Err(failure))) if failure.code() != FailureCode::NotFound as u8 => {
                 (Vec::new(), Some(failure))

@@ -325,7 +325,7 @@ impl SelectionPlan {
     ) -> Result<(), Failure> {
         let RestoreStates { now, then, .. } = encoder.states;
         // Namespaces have no namespace, and so come before their objects.
-        let mut ordered = Vec::from_iter(decisions);
+        let mut ordered: Vec<_> = decisions.into_iter().collect();
         ordered.sort_by(|(one, _), (other, _)| one.namespace.cmp(&other.namespace));
         let mut services = BTreeMap::new();
         let mut resources = BTreeSet::new();

@@ -87,6 +87,6 @@ pub(crate) fn state_at(
     });
     let time = Timestamp::from_microsecond(time_us).map_err(io::Error::other)?;
     Ok(reader
-        .view_at(&Vec::from_iter(scopes), revision)?
+        .view_at(&scopes.into_iter().collect::<Vec<_>>(), revision)?
         .map(|view| (view, time)))
 }

@@ -249,7 +249,12 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("kontiki-tree-{}", std::process::id()));
         let tree = BackupFolder(dir.join("volumes/pvc-a"));
         let paths = |folder| {
-            let mut paths = Vec::from_iter(tree.list(folder).unwrap().into_iter().map(|file| file.path));
+            let mut paths: Vec<_> = tree
+                .list(folder)
+                .unwrap()
+                .into_iter()
+                .map(|file| file.path)
+                .collect();
             paths.sort();
             paths
         };

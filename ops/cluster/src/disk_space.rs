@@ -36,7 +36,11 @@ impl FreeSpaceTrend {
                 .iter()
                 .rev()
                 .map(|(time, free)| (now.duration_since(*time).as_secs(), free[index]));
-            full_in(&Vec::from_iter(std::iter::once((0, present[index])).chain(past)))
+            full_in(
+                &std::iter::once((0, present[index]))
+                    .chain(past)
+                    .collect::<Vec<_>>(),
+            )
         };
         let seconds = [trend(0), trend(1)].into_iter().flatten().min();
         // The timer of the samples is not exact.

@@ -231,7 +231,7 @@ impl CheckedDataDir {
                     .why("it says which server of the cluster this one is")
                     .fix(format!(
                         "write the id that belongs to the address of this server{}",
-                        String::from_iter(choices)
+                        choices.into_iter().collect::<String>()
                     )))
             }
         }

@@ -32,8 +32,9 @@ impl Resolve for ScopedResolver {
         let reach = self.reach;
         Box::pin(async move {
             let all = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let usable =
-                Vec::from_iter(all.filter(|address| is_proxy || AddressScope::of(address.ip()) <= reach));
+            let usable: Vec<_> = all
+                .filter(|address| is_proxy || AddressScope::of(address.ip()) <= reach)
+                .collect();
             if usable.is_empty() {
                 return Err(refusal(name.as_str()).into());
             }

@@ -195,16 +195,19 @@ impl RepositoryRecord {
         revision: Option<Revision>,
     ) -> Result<(), EndpointError> {
         if revision.is_none() {
-            let mut all = Vec::from_iter(state.with_prefix(STORED_AS, SHARED));
+            let mut all: Vec<_> = state.with_prefix(STORED_AS, SHARED).collect();
             all.sort_by_key(|entry| entry.revision);
-            let creators = Vec::from_iter(all.iter().map(|entry| {
-                entry
-                    .object
-                    .labels
-                    .iter()
-                    .find(|(name, _)| &**name == CREATOR)
-                    .map_or("", |(_, value)| &**value)
-            }));
+            let creators: Vec<_> = all
+                .iter()
+                .map(|entry| {
+                    entry
+                        .object
+                        .labels
+                        .iter()
+                        .find(|(name, _)| &**name == CREATOR)
+                        .map_or("", |(_, value)| &**value)
+                })
+                .collect();
             if let Some(index) = displaced(&creators, &self.creator) {
                 cluster
                     .delete(&SECRETS, &all[index].object.key.name, all[index].revision)

@@ -198,7 +198,7 @@ impl RevisionObjects {
     /// The first nodes that may take the images of a namespace. Their order stays when other nodes come and go, so the images of a
     /// namespace share their layers. A cordoned node is about to leave, and comes last.
     pub(crate) fn candidates(&self, namespace: &str, count: usize) -> Vec<String> {
-        let mut entries = Vec::from_iter(self.view.list("nodes", None, None));
+        let mut entries: Vec<_> = self.view.list("nodes", None, None).collect();
         entries.sort_by_cached_key(|entry| hash(&format!("{namespace} {}", entry.object.key.name)));
         let mut schedulable = Vec::new();
         let mut cordoned = Vec::new();

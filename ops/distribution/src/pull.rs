@@ -258,7 +258,7 @@ fn is_foreign(
     namespace: &str,
     manifests: &[String],
 ) -> bool {
-    let manifests = BTreeSet::from_iter(manifests);
+    let manifests: BTreeSet<_> = manifests.iter().collect();
     let mut own = BTreeSet::new();
     let mut foreign = BTreeSet::new();
     for PushedImageRecord {
@@ -331,7 +331,7 @@ mod tests {
             ("new", false),
             ("x y", true),
         ] {
-            let manifests = Vec::from_iter(manifests.split(' ').map(str::to_owned));
+            let manifests: Vec<_> = manifests.split(' ').map(str::to_owned).collect();
             assert_eq!(
                 is_foreign(records.into_iter().map(record), "a", &manifests),
                 expected,

@@ -75,19 +75,25 @@ impl<'a> AuthorizedPush<'a> {
                 "an image has at most {BLOBS_MAX} blobs, each with a digest of SHA-256"
             )));
         }
-        let blobs = BTreeSet::from_iter(blobs);
+        let blobs: BTreeSet<_> = blobs.into_iter().collect();
         self.check_limits(&self.cluster.state(), &blobs)?;
         let mut refusals = Vec::new();
         for node in self.candidates() {
             let planning = async {
                 let sources = self.sources(&node).await?;
-                let missing = Vec::from_iter(blobs.iter().filter(|blob| !is_available(&sources, blob)));
+                let missing: Vec<_> = blobs
+                    .iter()
+                    .filter(|blob| !is_available(&sources, blob))
+                    .collect();
                 self.agent(&node)
                     .check_room(total(missing.iter().copied()))
                     .await?;
-                Ok::<_, EndpointError>(Vec::from_iter(
-                    missing.into_iter().map(|blob| blob.digest.clone()),
-                ))
+                Ok::<_, EndpointError>(
+                    missing
+                        .into_iter()
+                        .map(|blob| blob.digest.clone())
+                        .collect::<Vec<_>>(),
+                )
             };
             match planning.await {
                 Ok(missing) => {
@@ -102,7 +108,12 @@ impl<'a> AuthorizedPush<'a> {
         }
         let why = match refusals.first() {
             None => "none is Ready, runs containerd and has room on its disk".to_owned(),
-            Some(_) => Vec::from_iter(refusals.iter().take(3).map(ToString::to_string)).join("; "),
+            Some(_) => refusals
+                .iter()
+                .take(3)
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join("; "),
         };
         let status = refusals
             .first()
@@ -144,7 +155,7 @@ impl<'a> AuthorizedPush<'a> {
             ..
         } = walk;
         self.check_limits(&self.cluster.state(), &distinct)?;
-        let blobs = Vec::from_iter(distinct.iter().cloned());
+        let blobs: Vec<_> = distinct.iter().cloned().collect();
         replicas::copy(self.agent(node), (digest, &blobs), |blob| sources[blob].clone()).await?;
         let image = PushedImage {
             namespace: self.scope.namespace.clone(),
@@ -201,7 +212,7 @@ impl<'a> AuthorizedPush<'a> {
                     .nodes
                     .into_iter()
                     .filter(|node| *node != record.image.nodes[0]);
-                let others = Vec::from_iter(others.take(api_objects::images::COPIES));
+                let others: Vec<_> = others.take(api_objects::images::COPIES).collect();
                 record.image.nodes.extend(others);
             }
             let stored = StoredImageRecord {
@@ -257,7 +268,11 @@ impl<'a> AuthorizedPush<'a> {
             });
             for blob in record.blobs {
                 let known = sources.entry(blob).or_default();
-                let new = Vec::from_iter(nodes.iter().filter(|node| !known.contains(node)).cloned());
+                let new: Vec<_> = nodes
+                    .iter()
+                    .filter(|node| !known.contains(node))
+                    .cloned()
+                    .collect();
                 known.extend(new);
             }
         }
@@ -298,7 +313,11 @@ impl<'a> AuthorizedPush<'a> {
             );
             return Err(EndpointError::new(StatusCode::INSUFFICIENT_STORAGE, why));
         }
-        let distinct = BTreeSet::from_iter(others.iter().flat_map(|other| &other.record.blobs).chain(blobs));
+        let distinct: BTreeSet<_> = others
+            .iter()
+            .flat_map(|other| &other.record.blobs)
+            .chain(blobs)
+            .collect();
         self.check_size(total(distinct), state.bytes_max())
     }
 
@@ -433,7 +452,7 @@ pub(crate) async fn list(cluster: &ClusterAccess, namespace: &str) -> Result<Pus
             .collect(),
         scope => [scope.images(&state), ImageScope::default().images(&state)].concat(),
     };
-    let mut items = Vec::from_iter(records.into_iter().map(|stored| stored.record.image));
+    let mut items: Vec<_> = records.into_iter().map(|stored| stored.record.image).collect();
     let mut is_ready = BTreeMap::new();
     for image in &mut items {
         image.nodes.retain(|node| {

@@ -107,8 +107,11 @@ impl DigestResolver {
                 .unwrap_or_default()
             {
                 let of_pod = logins.iter().enumerate().filter(|_| source.is_registry);
-                let mut attempts =
-                    Vec::from_iter(source.logins.iter().map(|login| (None, Some(login.clone()))));
+                let mut attempts: Vec<_> = source
+                    .logins
+                    .iter()
+                    .map(|login| (None, Some(login.clone())))
+                    .collect();
                 attempts.extend(source.logins.is_empty().then_some((None, None)));
                 attempts.extend(of_pod.map(|(index, entry)| (Some(index), Some(entry.login.clone()))));
                 for (index, login) in attempts {
@@ -539,7 +542,7 @@ mod tests {
             let logins = users.split_whitespace().map(login);
             assert_eq!(
                 resolver
-                    .resolve(&name.unwrap(), &Vec::from_iter(logins), &[])
+                    .resolve(&name.unwrap(), &logins.into_iter().collect::<Vec<_>>(), &[])
                     .await
                     .0,
                 expected,

@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_silent_node_stays_until_two_others_have_the_image() {
-        let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         for (recorded, complete, emptied, expected) in [
             ("a b", "a b", "", "a b"),
             ("a b", "b c", "", "b c"),

@@ -107,7 +107,7 @@ impl ImageRestorer<'_> {
         let missing = known
             .all()
             .filter(|one| !one.is_orphan(&state) && (is_open(&one.key) || !has_node(&one.record)));
-        let missing = Vec::from_iter(missing);
+        let missing: Vec<_> = missing.into_iter().collect();
         let mut before = std::mem::take(&mut self.missing);
         let first = if self.cluster.store.term().is_some() {
             now

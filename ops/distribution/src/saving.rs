@@ -92,7 +92,7 @@ pub(crate) async fn save_manual(
     blocking(move || backups.pin(&name, &blobs)).await?;
     // As for volumes, a manual backup does not hide those of the schedule.
     if BackupSchedule::of(&cluster.store.view()).is_ok_and(|schedule| schedule.is_none()) {
-        let all = Vec::from_iter(crate::records::all(&cluster.state()));
+        let all: Vec<_> = crate::records::all(&cluster.state()).collect();
         for one in all.iter().filter(|one| stored.has_image(&one.record)) {
             note(cluster, one, Some(dir)).await;
         }
@@ -118,7 +118,7 @@ async fn step<'a>(
         .ok()
         .flatten()
         .filter(is_in_charge);
-    let live = Vec::from_iter(known.all().filter(|one| !one.is_orphan(&state)));
+    let live: Vec<_> = known.all().filter(|one| !one.is_orphan(&state)).collect();
     drop(state);
     let Some((schedule, key)) = schedule.zip(key) else {
         *saver = None;

@@ -168,7 +168,7 @@ mod tests {
                     .all(|group| group.len() <= GROUP_MAX && group[0] == nodes[0])
             );
             let members: std::collections::BTreeSet<String> = groups.into_iter().flatten().collect();
-            assert_eq!(Vec::from_iter(members), nodes);
+            assert_eq!(members.into_iter().collect::<Vec<_>>(), nodes);
         }
     }
 

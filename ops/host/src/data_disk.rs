@@ -36,7 +36,7 @@ impl DataDisk {
         let places = beside.or_else(settings).zip(std::path::absolute(data_dir).ok());
         let guarded = places.map(|(records, top)| {
             [top.clone(), top.join(role.to_string())].map(|directory| {
-                let directory = PathBuf::from_iter(directory.components());
+                let directory: PathBuf = directory.components().collect();
                 let name = directory.to_string_lossy().trim_matches('/').replace('/', "-");
                 let record = records.join(RECORDS).join(format!("{name}.json"));
                 GuardedDirectory {

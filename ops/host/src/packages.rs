@@ -22,7 +22,10 @@ fn with_dnf(packages: &[&str]) -> String {
         other => Some(other.to_owned()),
     };
     let usual: Vec<String> = packages.iter().filter_map(name).collect();
-    let mut steps = Vec::from_iter((!usual.is_empty()).then(|| format!("dnf install {}", usual.join(" "))));
+    let mut steps: Vec<_> = (!usual.is_empty())
+        .then(|| format!("dnf install {}", usual.join(" ")))
+        .into_iter()
+        .collect();
     if packages.contains(&"containerd") || packages.contains(&"runc") {
         steps.push(
             "dnf install containerd (RHEL: containerd.io from Docker's repository, which includes runc)"

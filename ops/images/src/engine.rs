@@ -50,7 +50,7 @@ impl ContainerEngine {
 
     /// The commands that write the image. The first one that succeeds applies.
     fn commands(self, image: &str) -> Vec<Vec<String>> {
-        let words = |words: &[&str]| Vec::from_iter(words.iter().map(|word| (*word).to_owned()));
+        let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
         let is_id = names::is_id(image);
         if self != Self::Containerd {
             // For a name without a tag, Docker would write all tags of the repository.

@@ -383,7 +383,7 @@ impl<'a> ImageReader<'a> {
 impl CollectedParts {
     /// The image keeps the digest of its index or manifest. Only manifests that no single index names get a new one.
     pub(crate) fn into_image(mut self, name: String) -> Result<VerifiedImage, ArchiveError> {
-        let omitted = Vec::from_iter(self.omitted);
+        let omitted: Vec<_> = self.omitted.into_iter().collect();
         let digest = match (self.index.filter(|_| !self.is_nested), &self.manifests[..]) {
             (_, []) => {
                 let platforms = match omitted.is_empty() {
@@ -451,7 +451,7 @@ fn index(name: &str, manifests: &[OciDescriptor]) -> Result<(String, EntryConten
             ));
         }
     }
-    let entries = Vec::from_iter(entries.into_values());
+    let entries: Vec<_> = entries.into_values().collect();
     let bytes = json!({"schemaVersion": 2, "mediaType": MEDIA_TYPES[0], "manifests": entries})
         .to_string()
         .into_bytes();
@@ -484,7 +484,7 @@ pub(crate) fn invalid(name: &str, why: &str) -> ArchiveError {
     // The errors of the parser quote the input.
     ArchiveError::Damaged(format!(
         "{name} is invalid: {}",
-        String::from_iter(why.chars().take(300))
+        why.chars().take(300).collect::<String>()
     ))
 }
 

@@ -176,15 +176,18 @@ mod tests {
             ("v1 v2", false, Some("r.io/c:v2"), "r.io/c:v2=1"),
             ("v1", true, Some("r.io/c:3"), "r.io/c:3=0"),
         ] {
-            let read = Vec::from_iter(
-                labels
-                    .split(' ')
-                    .map(|text| ImageLabel::of_reference(text.trim_matches('-'))),
-            );
-            match assign(&Vec::from_iter(&read), is_one_image, given) {
+            let read: Vec<_> = labels
+                .split(' ')
+                .map(|text| ImageLabel::of_reference(text.trim_matches('-')))
+                .collect();
+            match assign(&read.iter().collect::<Vec<_>>(), is_one_image, given) {
                 Ok(names) => {
                     assert_eq!(
-                        Vec::from_iter(names.iter().map(|(name, at)| format!("{name}={at}"))).join(" "),
+                        names
+                            .iter()
+                            .map(|(name, at)| format!("{name}={at}"))
+                            .collect::<Vec<_>>()
+                            .join(" "),
                         expected
                     );
                 }

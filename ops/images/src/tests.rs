@@ -58,7 +58,7 @@ impl Sample {
 
     fn image(&mut self, platform: &str, layers: &[&str]) -> Value {
         let config = self.blob(CONFIG, &config(platform, layers));
-        let layers = Vec::from_iter(layers.iter().map(|layer| self.blob(LAYER, layer)));
+        let layers: Vec<_> = layers.iter().map(|layer| self.blob(LAYER, layer)).collect();
         let manifest = json!({"schemaVersion": 2, "config": config, "layers": layers});
         let mut descriptor = self.blob(MANIFEST, &manifest.to_string());
         let (os, architecture) = platform.split_once('/').unwrap();
@@ -99,7 +99,7 @@ fn blob_name(content: &str) -> String {
 
 fn config(platform: &str, layers: &[&str]) -> String {
     let (os, architecture) = platform.split_once('/').unwrap();
-    let digests = Vec::from_iter(layers.iter().map(|layer| digest_of(layer.as_bytes())));
+    let digests: Vec<_> = layers.iter().map(|layer| digest_of(layer.as_bytes())).collect();
     json!({"os": os, "architecture": architecture, "rootfs": {"type": "layers", "diff_ids": digests}})
         .to_string()
 }

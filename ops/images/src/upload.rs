@@ -153,14 +153,13 @@ impl<S: PushTransport> ImageUpload<'_, S> {
             .await?;
         let target = [("name", &*image.name), ("node", &*upload.node)];
 
-        let missing = Vec::from_iter(
-            image
-                .blobs
-                .iter()
-                .filter(|(digest, _)| upload.missing.contains(digest)),
-        );
+        let missing: Vec<_> = image
+            .blobs
+            .iter()
+            .filter(|(digest, _)| upload.missing.contains(digest))
+            .collect();
         let total = missing.iter().map(|(_, blob)| blob.content.size).sum();
-        let counters = Vec::from_iter(missing.iter().map(|_| Arc::new(AtomicU64::new(0))));
+        let counters: Vec<_> = missing.iter().map(|_| Arc::new(AtomicU64::new(0))).collect();
         let transfers = missing
             .iter()
             .zip(&counters)

@@ -69,7 +69,7 @@ pub fn ensure_host(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fa
             let volumes = settings.copy.as_ref().map(|_| copy::volumes(host)).transpose()?;
             create_mounts(
                 host,
-                &Vec::from_iter(settings.mounts.iter().cloned().chain(volumes)),
+                &settings.mounts.iter().cloned().chain(volumes).collect::<Vec<_>>(),
             )?;
         }
         network.join().expect("the thread does not panic")

@@ -257,7 +257,7 @@ fn write_snapshot(
         report.objects += 1;
     }
     if !exposed.is_empty() {
-        let names = Vec::from_iter(exposed).join(", ");
+        let names = exposed.into_iter().collect::<Vec<_>>().join(", ");
         report.warnings.push(format!(
             "The snapshot has these resources without encryption: {names}. See --encryption-config."
         ));

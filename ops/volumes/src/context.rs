@@ -241,11 +241,14 @@ mod tests {
         let published = json!({"data": {"1": node, "2": host, "3": host, "4": r#"{"host": "i"}"#}});
         let servers = named((1..=5).map(|id| (MemberId(id), true)), &published);
         assert_eq!(
-            Vec::from_iter(servers.iter().map(|server| &*server.name)),
+            servers.iter().map(|server| &*server.name).collect::<Vec<_>>(),
             ["a", "2", "3", "i", "5"]
         );
         assert_eq!(
-            Vec::from_iter(servers.iter().filter_map(|server| server.node.as_deref())),
+            servers
+                .iter()
+                .filter_map(|server| server.node.as_deref())
+                .collect::<Vec<_>>(),
             ["a"]
         );
     }

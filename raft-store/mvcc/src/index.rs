@@ -142,7 +142,9 @@ fn hashes(object: &StoredObject) -> Vec<u64> {
         .iter()
         .filter(|(name, value)| is_indexed(resource, name, value));
     let attributes = indexed.map(|(name, value)| attribute_hash(resource, name, value));
-    let mut hashes = Vec::from_iter(attributes.chain(object.owners.iter().map(|uid| owner_hash(uid))));
+    let mut hashes: Vec<_> = attributes
+        .chain(object.owners.iter().map(|uid| owner_hash(uid)))
+        .collect();
     hashes.sort_unstable();
     hashes.dedup();
     hashes

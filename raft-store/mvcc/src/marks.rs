@@ -62,7 +62,7 @@ fn the_watch_of_a_node_reads_few_pods_of_others() {
         ];
         InterestBloom(texts.into_iter().fold(0, |all, text| all | bits(text)))
     };
-    let pods = Vec::from_iter((0..500).map(pod));
+    let pods: Vec<_> = (0..500).map(pod).collect();
     let read = |node: usize| {
         let resource = "pods".into();
         let name = "spec.nodeName".into();

@@ -89,7 +89,7 @@ impl ObjectBytes {
             let part = &part[..part.len().min(wanted)];
             out.extend_from_slice(part);
             skipped = 0;
-            wanted = wanted - part.len();
+            wanted -= part.len();
             wanted > 0
         });
         visited.expect("the script was made for this base, or checked against it");

@@ -72,7 +72,7 @@ impl StoreState {
         entries: impl IntoIterator<Item = Arc<Entry>>,
         changes: impl IntoIterator<Item = Arc<Change>>,
     ) -> Self {
-        let view = View::restored(revision, Vec::from_iter(entries));
+        let view = View::restored(revision, entries.into_iter().collect::<Vec<_>>());
         let history = RecentHistory::restored(compacted, changes);
         Self {
             view,

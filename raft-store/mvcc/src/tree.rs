@@ -324,7 +324,7 @@ mod tests {
         let BTreeNode::Branch(children) = node else {
             return 1;
         };
-        let depths = Vec::from_iter(children.iter().map(|child| depth(child, WIDTH_MIN)));
+        let depths: Vec<_> = children.iter().map(|child| depth(child, WIDTH_MIN)).collect();
         assert!(depths.len() > 1 && depths.iter().all(|depth| *depth == depths[0]));
         depths[0] + 1
     }
@@ -368,16 +368,19 @@ mod tests {
                 clones.push((tree.clone(), model.clone(), key));
             }
         }
-        let depths = Vec::from_iter(clones.iter().map(|(tree, model, key)| check(tree, model, *key)));
+        let depths: Vec<_> = clones
+            .iter()
+            .map(|(tree, model, key)| check(tree, model, *key))
+            .collect();
         assert!(depths.contains(&4) && depths.last() <= Some(&1), "{depths:?}");
     }
 
     #[test]
     fn a_tree_of_any_size_is_built_at_once() {
         for len in (0..320).chain([1728, 1729]) {
-            let model = BTreeMap::from_iter((0..len).map(|key| (key, key)));
+            let model: BTreeMap<_, _> = (0..len).map(|key| (key, key)).collect();
             check(
-                &BTree::from_sorted(Vec::from_iter(model.clone())),
+                &BTree::from_sorted(model.clone().into_iter().collect::<Vec<_>>()),
                 &model,
                 len / 2,
             );

@@ -188,7 +188,7 @@ impl HistoryReader {
             )?;
             self.spend(first.keys().map(|object| object.len() + KEY_BYTES).sum())?;
             // In the order of the revisions, so that each chunk is read once.
-            for changed in BTreeSet::from_iter(first.into_values()) {
+            for changed in first.into_values().collect::<BTreeSet<_>>() {
                 let record = self.record(changed)?;
                 let key = record.key.clone();
                 let previous = record.previous()?;
@@ -360,8 +360,11 @@ impl HistoryReader {
                 }
             }
             let unchanged = match name {
-                Some(name) => Vec::from_iter(view.find(resource, namespace, name)),
-                None => Vec::from_iter(view.list(resource, Some(namespace), None)),
+                Some(name) => view
+                    .find(resource, namespace, name)
+                    .into_iter()
+                    .collect::<Vec<_>>(),
+                None => view.list(resource, Some(namespace), None).collect::<Vec<_>>(),
             };
             for entry in unchanged {
                 versions

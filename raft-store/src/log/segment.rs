@@ -65,7 +65,7 @@ pub(super) fn records(dir: &Path, span: &RecordSpan) -> io::Result<Vec<LogRecord
         let frame = frame::read(&encoded.slice(read..), position)?;
         let (next, ops, length) = frame.ok_or_else(|| damaged("a frame of the log has changed on disk"))?;
         position = next;
-        read = read + length;
+        read += length;
         for op in ops {
             let LogOp::Append(records) = op else { continue };
             let wanted = records

@@ -108,7 +108,7 @@ async fn each_topic_has_the_changes_that_concern_its_interest() {
         Interest::Owner("n1".into()),
     ];
     let watch = |interest: &Interest| store.watch(interest.clone(), Revision::ZERO).expect("in history");
-    let mut watchers = Vec::from_iter(interests.iter().map(watch));
+    let mut watchers: Vec<_> = interests.iter().map(watch).collect();
     watchers.push(watch(&all()).named("a").expect("in history"));
     let mut received = vec![Vec::new(); watchers.len()];
     let mut state = 1_u64;
@@ -141,7 +141,10 @@ async fn each_topic_has_the_changes_that_concern_its_interest() {
         .zip(&mut watchers)
         .for_each(|(so_far, watcher)| so_far.extend(revisions(watcher)));
     // A new watcher reads the history, without a topic.
-    let mut expected = Vec::from_iter(interests.iter().map(|interest| revisions(&mut watch(interest))));
+    let mut expected: Vec<_> = interests
+        .iter()
+        .map(|interest| revisions(&mut watch(interest)))
+        .collect();
     let changes = watch(&all()).try_next().expect("in history");
     expected.push(
         changes

@@ -22,7 +22,7 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
             (Some(gate), _) => enabled.extend(wanted.then(|| format!("{}=true", gate.name))),
             (None, Some(default)) if default == wanted => {}
             (None, Some(default)) => {
-                let settable = Vec::from_iter(GATES.iter().map(|gate| gate.name)).join(", ");
+                let settable = GATES.iter().map(|gate| gate.name).collect::<Vec<_>>().join(", ");
                 return Err(refused(format!(
                     "in kontiki it is always {default}; only {settable} can be changed"
                 )));

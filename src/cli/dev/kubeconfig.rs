@@ -39,7 +39,7 @@ impl KubeconfigArgs {
         let Some(server) = &self.server else {
             return answer(text.trim_end());
         };
-        let lines = Vec::from_iter(text.lines().filter(|line| line.starts_with(SERVER)));
+        let lines: Vec<_> = text.lines().filter(|line| line.starts_with(SERVER)).collect();
         let ([line], false) = (&lines[..], text.contains("tls-server-name")) else {
             return Err(Failure::new(
                 FailureCode::Usage,

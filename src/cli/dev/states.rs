@@ -48,7 +48,12 @@ impl StateArgs {
         self.api.run(async |api| {
             // Without this, a cluster that lacks the endpoint would seem to lack the state.
             let all = states(api).await?;
-            let query = Vec::from_iter(self.name.as_deref().map(|name| ("name", name)));
+            let query: Vec<_> = self
+                .name
+                .as_deref()
+                .map(|name| ("name", name))
+                .into_iter()
+                .collect();
             let done = api
                 .post(&format!("{PATH}/{verb}"), &query, &Value::Null)
                 .await

@@ -103,7 +103,7 @@ fn rows(changes: &[Value]) -> Vec<Vec<String>> {
         if kinds.last().is_some_and(|(change, _)| *change == "deleted") {
             kinds.retain(|(change, _)| *change != "deleting");
         }
-        let kinds = Vec::from_iter(kinds.into_iter().map(|(_, shown)| shown));
+        let kinds: Vec<_> = kinds.into_iter().map(|(_, shown)| shown).collect();
         writer
             .into_iter()
             .chain(object)

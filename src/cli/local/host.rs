@@ -161,7 +161,11 @@ impl HostProcessArgs {
             }),
             features: Some(self.features(&settings)),
             cluster: requested(&settings),
-            extra_names: Vec::from_iter(address.is_ipv6().then(|| host.address().to_string())),
+            extra_names: address
+                .is_ipv6()
+                .then(|| host.address().to_string())
+                .into_iter()
+                .collect(),
             access: compose::AccessConfig::default(),
             administrator: compose::AdminPermissions::Privileged,
             accept_unreadable_secrets: false,

@@ -99,7 +99,7 @@ impl BackupState {
         for (namespace, all) in by_namespace {
             let groups = restore_plan::groups(
                 &claims_of_each(&self.state, &namespace),
-                &Vec::from_iter(all.keys().cloned()),
+                &all.keys().cloned().collect::<Vec<_>>(),
             );
             let volumes = groups
                 .iter()

@@ -41,7 +41,7 @@ impl UpgradeApplyArgs {
         self.check(&fleet, &release)?;
         let is_done =
             |one: &ReachedHost| one.found.get("release") == release.id && one.found.get("running") == "new";
-        let pending = Vec::from_iter(fleet.hosts.iter().filter(|one| !is_done(one)));
+        let pending: Vec<_> = fleet.hosts.iter().filter(|one| !is_done(one)).collect();
         for one in &pending {
             let processor = one.found.get("processor");
             release.archive(processor)?;
@@ -56,11 +56,10 @@ impl UpgradeApplyArgs {
         if !pending.is_empty() {
             self.prepare(&pending, &mut release, progress)?;
         }
-        let step = Vec::from_iter(
-            ["switch", "new", "previous"]
-                .into_iter()
-                .chain(self.no_check.then_some("--no-check")),
-        );
+        let step: Vec<_> = ["switch", "new", "previous"]
+            .into_iter()
+            .chain(self.no_check.then_some("--no-check"))
+            .collect();
         for (done, one) in pending.iter().enumerate() {
             let running = progress.step(&format!("upgrading {}", one.host.label()));
             let mut upgrade = || {
@@ -190,12 +189,11 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
         ))
         .fix("leave out with --skip those that the last upgrade has not reached"));
     }
-    let mut pending = Vec::from_iter(
-        fleet
-            .hosts
-            .iter()
-            .filter(|one| one.found.get("running") != "previous"),
-    );
+    let mut pending: Vec<_> = fleet
+        .hosts
+        .iter()
+        .filter(|one| one.found.get("running") != "previous")
+        .collect();
     // No node may be newer than a server, but a server that is down cannot wait.
     pending.sort_by_key(|one| (!one.host.is_down, one.host.role == ServiceRole::Server));
     if flags.dry_run {

@@ -220,6 +220,6 @@ pub(super) fn print_order(hosts: &[&ReachedHost], action: &str) -> Result<(), Fa
         .map(|(one, number)| format!("{number:3}  {}: {action}\n", one.host.label()));
     command::output::answer(&format!(
         "{}nothing was changed (--dry-run)",
-        String::from_iter(lines)
+        lines.into_iter().collect::<String>()
     ))
 }

@@ -36,7 +36,9 @@ pub(in crate::cli) async fn follow_restore(
             .into_iter()
             .flat_map(|list| list.items)
             .filter_map(StoredOperation::of);
-        let all = Vec::from_iter(records.filter(|one| one.record.request.cluster().is_some()));
+        let all: Vec<_> = records
+            .filter(|one| one.record.request.cluster().is_some())
+            .collect();
         if !all.is_empty() {
             why = state(&all);
             if all.iter().all(|one| one.record.phase.is_finished()) {

@@ -254,7 +254,12 @@ pub(super) fn state(operations: &[StoredOperation]) -> String {
 
 fn lines(StoredOperation { id, record, .. }: &StoredOperation, now: Timestamp) -> Vec<String> {
     let label = |name: &str| format!("{}/{name}", record.namespace);
-    let all = Vec::from_iter(record.claims.iter().map(|claim| label(&claim.name))).join(", ");
+    let all = record
+        .claims
+        .iter()
+        .map(|claim| label(&claim.name))
+        .collect::<Vec<_>>()
+        .join(", ");
     let mut lines = match record.phase {
         OperationPhase::Done => record
             .claims

@@ -320,12 +320,12 @@ impl<'a> VolumeSession<'a> {
     }
 
     async fn refresh(&self, operations: &mut [StoredOperation]) -> Result<(), Failure> {
-        let mut all = BTreeMap::from_iter(
-            self.operations(PATIENCE[1])
-                .await?
-                .into_iter()
-                .map(|one| (one.id.clone(), one)),
-        );
+        let mut all: BTreeMap<_, _> = self
+            .operations(PATIENCE[1])
+            .await?
+            .into_iter()
+            .map(|one| (one.id.clone(), one))
+            .collect();
         for operation in operations
             .iter_mut()
             .filter(|one| !one.record.phase.is_finished())

@@ -43,7 +43,7 @@ fn an_older_cluster_keeps_its_containers_writes_history_and_backups() -> Result<
     if is_early()? {
         let story = "fill install_databases back_up start_load forward intact backward intact forward intact \
             commit switch_on recall restore_cluster";
-        return play(&HOSTS, &old(), &Vec::from_iter(story.split(' ')));
+        return play(&HOSTS, &old(), &story.split(' ').collect::<Vec<_>>());
     }
     play_with_volumes("third")
 }
@@ -72,7 +72,7 @@ fn play_with_volumes(third_voter: &'static str) -> Result<()> {
         forward_without_spare move_between_versions forward intact \
         commit switch_on_preview restore_volume recall restore_on_fresh_host";
     let hosts = ["first", "worker", "second", third_voter, "spare", "fresh"];
-    play(&hosts, &old(), &Vec::from_iter(story.split(' ')))
+    play(&hosts, &old(), &story.split(' ').collect::<Vec<_>>())
 }
 
 /// Whether `OLD` is earlier than 0.3.0.

@@ -91,7 +91,10 @@ fn play_with(
     let said = String::from_utf8_lossy(&std::fs::read(log.path())?).into_owned();
     eprint!("{said}");
     // The script prints the state of the cluster after the step that has failed.
-    let steps = Vec::from_iter(said.lines().take_while(|line| !line.starts_with("== state")));
+    let steps: Vec<_> = said
+        .lines()
+        .take_while(|line| !line.starts_with("== state"))
+        .collect();
     let last = steps[steps.len().saturating_sub(LINES_OF_FAILURE)..].join("\n");
     ensure!(
         status.success(),

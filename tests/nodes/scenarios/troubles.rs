@@ -52,7 +52,7 @@ fn every_row_has_a_provocation_or_a_reason() -> Result<()> {
         listed.extend(Some(cells[0]).filter(|row| !row.starts_with('(')));
     }
     let rows = rows(&page);
-    let differing = Vec::from_iter(rows.symmetric_difference(&listed));
+    let differing: Vec<_> = rows.symmetric_difference(&listed).into_iter().collect();
     assert!(
         differing.is_empty(),
         "only one of troubleshooting.md and troubles.tsv has the rows {differing:?}"

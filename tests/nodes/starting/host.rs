@@ -13,7 +13,7 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 /// Waits until a server has exactly these hosts as members and as endpoints of the `kubernetes` Service.
 async fn has_hosts(site: &Site, name: &str, hosts: &[u8]) -> Result<()> {
     let admin = site.admin(name)?;
-    let addresses = Vec::from_iter(hosts.iter().map(|host| format!("10.0.0.{host}")));
+    let addresses: Vec<_> = hosts.iter().map(|host| format!("10.0.0.{host}")).collect();
     let slice = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
     let is_listed = async || {
         let slice = call(&admin, Method::GET, slice, None).await?;
@@ -22,7 +22,7 @@ async fn has_hosts(site: &Site, name: &str, hosts: &[u8]) -> Result<()> {
             .into_iter()
             .flatten()
             .map(|one| &one["addresses"][0]);
-        Ok(json!(Vec::from_iter(first)) == json!(addresses))
+        Ok(json!(first.into_iter().collect::<Vec<_>>()) == json!(addresses))
     };
     until("the Service leads to the servers", is_listed).await?;
     let members = site.shell(&format!(

@@ -106,7 +106,7 @@ async fn endpoints_name(cluster: &Cluster, asked: usize, hosts: &[usize]) -> Res
             .into_iter()
             .flatten()
             .map(|one| &one["addresses"][0]);
-        Ok(json!(Vec::from_iter(first)) == json!(expected) && addresses == expected)
+        Ok(json!(first.into_iter().collect::<Vec<_>>()) == json!(expected) && addresses == expected)
     })
     .await
 }

@@ -228,9 +228,12 @@ fn page(root: &Help) -> String {
             own_flags(commands.iter().find(|command| command.name == name).expect(name)),
         )
     });
-    let common = common_flags(&Vec::from_iter(
-        commands.iter().flat_map(|command| own_flags(command)),
-    ));
+    let common = common_flags(
+        &commands
+            .iter()
+            .flat_map(|command| own_flags(command))
+            .collect::<Vec<_>>(),
+    );
     let mut parts = vec![
         INTRODUCTION.to_owned(),
         "\n| Command | Purpose |\n|---|---|\n".to_owned(),
@@ -274,8 +277,9 @@ fn page(root: &Help) -> String {
             }
         }
         let named = flags.extract_if(.., |flag| common.contains(flag));
-        let names =
-            Vec::from_iter(named.filter_map(|flag| flag.syntax.split([' ', ',']).next().map(str::to_owned)));
+        let names: Vec<_> = named
+            .filter_map(|flag| flag.syntax.split([' ', ',']).next().map(str::to_owned))
+            .collect();
         parts.push(tables(&flags, CONFIGURABLE.contains(&command.name.as_str())));
         if !names.is_empty() {
             parts.push(format!(

@@ -88,7 +88,7 @@ pub fn update(table: &str, rows: &mut [ListedTest], outcomes: &TestOutcomes) -> 
                 row.verdict = ExpectedResult::Fails(NO_REASON.to_owned());
             }
             Some(TestOutcome::Skipped(why)) if row.verdict == ExpectedResult::Passes => {
-                let words = Vec::from_iter(why.split_whitespace());
+                let words: Vec<_> = why.split_whitespace().collect();
                 row.verdict = ExpectedResult::Fails(format!("skips itself: {}", words.join(" ")));
             }
             _ => {}

@@ -39,7 +39,10 @@ impl ConformanceCluster {
         keeps_few_pods: bool,
     ) -> Result<Self> {
         let images = images(binaries)?;
-        let mut environment = Vec::from_iter(family.map(|family| ("KONTIKI_IP_FAMILY", family.to_owned())));
+        let mut environment: Vec<_> = family
+            .map(|family| ("KONTIKI_IP_FAMILY", family.to_owned()))
+            .into_iter()
+            .collect();
         environment.extend(keeps_few_pods.then(|| ("KONTIKI_TERMINATED_POD_GC_THRESHOLD", "100".to_owned())));
         let local = LocalCluster::create_hosts_with("conformance", (servers, agents), environment)?;
         local.load(&images)?;

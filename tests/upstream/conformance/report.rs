@@ -81,7 +81,7 @@ impl Spec {
             .iter()
             .flatten()
             .chain([&self.leaf_node_text]);
-        Vec::from_iter(parts.map(String::as_str)).join(" ")
+        parts.map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 }
 

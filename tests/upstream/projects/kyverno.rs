@@ -38,7 +38,7 @@ pub(crate) fn enforces_policies(stage: &mut OperatorCluster) -> Result<()> {
         "kyverno-admission-controller",
         &["--webhookServerPort=443"],
     )?;
-    let kubectl = |words: &str| stage.kubectl(&Vec::from_iter(words.split(' ')));
+    let kubectl = |words: &str| stage.kubectl(&words.split(' ').collect::<Vec<_>>());
     let refuses = |words: &str, cause: &str| {
         stage.eventually(|_| {
             let answer =

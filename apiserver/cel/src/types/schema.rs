@@ -258,7 +258,7 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType>
         let of = CelType::map(CelType::String, value.of.clone());
         return Some(DeclType::simple(of, DeclShape::Map(Arc::new(value)), size, 2));
     }
-    let required = BTreeSet::from_iter(strings(&schema["required"]));
+    let required: BTreeSet<_> = strings(&schema["required"]).into_iter().collect();
     let mut bytes_min = 2;
     let mut fields = HashMap::new();
     let mut add = |key: &str, property: &Tree| {

@@ -350,7 +350,7 @@ fn completed_template(spec: &Value) -> Value {
         .collect();
     volumes.dedup();
     let others = list_at(&template, "spec.volumes");
-    let names = BTreeSet::from_iter(names);
+    let names: BTreeSet<_> = names.into_iter().collect();
     volumes.extend(
         others
             .iter()

@@ -248,5 +248,8 @@ fn printed(spec: &Value) -> BadValue {
             field::go_json(found.map_or(&Value::Null, |(_, value)| value))
         )
     });
-    BadValue::Printed(format!("{{{}}}", Vec::from_iter(members).join(",")))
+    BadValue::Printed(format!(
+        "{{{}}}",
+        members.into_iter().collect::<Vec<_>>().join(",")
+    ))
 }

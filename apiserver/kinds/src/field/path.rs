@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_long_path_is_abridged_after_each_name() {
         let lengths = [0, 1, 509, 1022, 1024, 1025, 4096, 4097, 20_000];
-        let name = |length| String::from_iter("aé€b0".chars().cycle().take(length));
+        let name = |length| "aé€b0".chars().cycle().take(length).collect::<String>();
         for (first, second) in lengths
             .iter()
             .flat_map(|&first| lengths.map(|second| (first, second)))

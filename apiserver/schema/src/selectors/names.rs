@@ -166,7 +166,9 @@ mod tests {
         let is_label = |text: &str| is_plain(text, |c| c.is_ascii_lowercase() || c.is_ascii_digit(), "-");
         let alphabet = ['a', 'Z', '0', '-', '_', '.', '/', 'é'];
         let text = |number: usize, length: usize| {
-            String::from_iter((0..length).map(|at| alphabet[(number >> (3 * at)) & 7]))
+            (0..length)
+                .map(|at| alphabet[(number >> (3 * at)) & 7])
+                .collect::<String>()
         };
         let short = (0..=5).flat_map(|length| (0..1 << (3 * length)).map(move |number| text(number, length)));
         let long = [(253, 63), (254, 63), (253, 64)]

@@ -419,7 +419,7 @@ mod tests {
         let random = raft_store::Env::seeded(1).random;
         let below = |count: usize| random.next() as usize % count;
         let text = || ["", "a", "\"b\",", "\n\\\u{e4}"][below(4)].to_owned();
-        let texts = || Vec::from_iter((0..below(3)).map(|_| text()));
+        let texts = || (0..below(3)).map(|_| text()).collect::<Vec<_>>();
         for _ in 0..1000 {
             let extra = (0..below(3)).map(|_| (text(), texts())).collect();
             let user = UserInfo {

@@ -182,7 +182,12 @@ impl AuditWebhookBackend {
         let (events, gone) = {
             let waiting = self.waiting();
             (
-                Vec::from_iter(waiting.events.iter().take(self.settings.batch_max).cloned()),
+                waiting
+                    .events
+                    .iter()
+                    .take(self.settings.batch_max)
+                    .cloned()
+                    .collect::<Vec<_>>(),
                 waiting.gone,
             )
         };

@@ -68,13 +68,12 @@ impl PodLookup for StoredPods {
     }
 
     fn any(&self, node: &str, filter: PodFilter<'_>, test: &dyn Fn(&Tree) -> bool) -> bool {
-        let printed = Vec::from_iter(
-            filter
-                .strings
-                .iter()
-                .map(|string| Tree::from(*string).to_string()),
-        );
-        let finders = Vec::from_iter(printed.iter().map(Finder::new));
+        let printed: Vec<_> = filter
+            .strings
+            .iter()
+            .map(|string| Tree::from(*string).to_string())
+            .collect();
+        let finders: Vec<_> = printed.iter().map(Finder::new).collect();
         let view = self.store.view();
         let may_pass = |pod: &&Arc<Entry>| {
             self.codec
@@ -90,8 +89,9 @@ impl PodLookup for StoredPods {
             };
             tree.inspect_err(failed).is_ok_and(|tree| test(&tree))
         };
-        let pods =
-            Vec::from_iter(view.by_attribute_in(&self.kind.stored_as, filter.namespace, NODE_NAME, node));
+        let pods: Vec<_> = view
+            .by_attribute_in(&self.kind.stored_as, filter.namespace, NODE_NAME, node)
+            .collect();
         // A user who creates pods can bind any number of them to one node.
         let bytes = pods.iter().map(|pod| pod.object.bytes.len()).sum();
         bodies::pass(bytes, || pods.into_iter().filter(may_pass).any(passes))

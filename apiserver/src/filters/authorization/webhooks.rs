@@ -195,7 +195,7 @@ impl AuthorizationWebhook {
             }
             tokio::time::sleep(pause).await;
             pause = pause + pause / 2;
-            tries = tries + 1;
+            tries += 1;
         }
     }
 

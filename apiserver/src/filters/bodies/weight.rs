@@ -122,8 +122,10 @@ mod tests {
         };
         let random = raft_store::Env::seeded(1).random;
         for length in 0..300 {
-            let bytes = Vec::from_iter((0..length).map(|_| b"{[,}]a\x0a\x02"[random.next() as usize % 8]));
-            let random_bytes = Vec::from_iter((0..length % 12).map(|_| random.next() as u8));
+            let bytes: Vec<_> = (0..length)
+                .map(|_| b"{[,}]a\x0a\x02"[random.next() as usize % 8])
+                .collect();
+            let random_bytes: Vec<_> = (0..length % 12).map(|_| random.next() as u8).collect();
             let mut short = &random_bytes[..];
             let mut long = &random_bytes[..];
             assert_eq!((varint(&mut short), short), (long_varint(&mut long), long));

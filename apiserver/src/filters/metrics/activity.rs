@@ -83,7 +83,7 @@ impl ActivityTracker {
         }
         let requests = |client: &Arc<ClientActivity>| client.requests.load(Relaxed);
         if clients.len() >= USERS_MAX && !clients.contains_key(user) {
-            let mut users = Vec::from_iter(clients.drain());
+            let mut users: Vec<_> = clients.drain().collect();
             users.sort_by_cached_key(|(_, own)| own.iter().map(requests).sum::<u64>());
             clients.extend(users.into_iter().skip(USERS_MAX / 4));
         }

@@ -308,7 +308,7 @@ impl RequestMetrics {
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
         let outdated =
             rows.extract_if(|_, row| row.running == 0 && row.kind.as_deref().is_some_and(is_outdated));
-        for (key, row) in Vec::from_iter(outdated) {
+        for (key, row) in outdated.into_iter().collect::<Vec<_>>() {
             match row
                 .kind
                 .as_deref()

@@ -78,7 +78,7 @@ impl RecentCounts {
             }
         }
         drop(periods);
-        let mut sums = Vec::from_iter(sums);
+        let mut sums: Vec<_> = sums.into_iter().collect();
         sums.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         sums.into_iter()
             .take(REPORTED_MAX)

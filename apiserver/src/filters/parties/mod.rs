@@ -49,7 +49,7 @@ mod tests {
     fn one_party_leaves_a_slot_to_the_others() {
         for (count, expected) in [(1, [1, 0]), (2, [1, 1]), (3, [1, 1]), (8, [4, 4])] {
             let slots = FairSlots::new(count);
-            let take = |party| Vec::from_iter(std::iter::from_fn(|| slots.take(party).now_or_never()));
+            let take = |party| std::iter::from_fn(|| slots.take(party).now_or_never()).collect::<Vec<_>>();
             assert_eq!(
                 ["eve", "ann"].map(take).map(|turns| turns.len()),
                 expected,

@@ -39,7 +39,8 @@ mod tests {
     #[test]
     fn a_party_leaves_half_of_a_tunnel() {
         let streams = NodeStreams::default();
-        let fill = |(party, node)| Vec::from_iter(std::iter::from_fn(|| streams.add(party, node, true).ok()));
+        let fill =
+            |(party, node)| std::iter::from_fn(|| streams.add(party, node, true).ok()).collect::<Vec<_>>();
         let all = [("eve", "a"), ("ann", "a"), ("eve", "b")].map(fill);
         assert_eq!(all.map(|streams| streams.len()), [125; 3]);
         assert!(

@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn a_party_gets_half_and_a_small_one_always_gets_some() {
         let shares = PartyShares::new(640);
-        let fill = |party| Vec::from_iter(std::iter::from_fn(|| shares.take(party, 10)));
+        let fill = |party| std::iter::from_fn(|| shares.take(party, 10)).collect::<Vec<_>>();
         let [mut eve, bob, ann] = ["eve", "bob", "ann"].map(fill);
         assert_eq!([eve.len(), bob.len(), ann.len()], [32, 32, 2]);
         assert!(!eve[0].resize(11));

@@ -112,12 +112,11 @@ fn note_client(context: &RequestContext, headers: &mut HeaderMap) {
     let Some(peer) = context.sender.peer.map(|peer| peer.to_canonical().to_string()) else {
         return;
     };
-    let mut chain = Vec::from_iter(
-        headers
-            .get_all("x-forwarded-for")
-            .iter()
-            .map(HeaderValue::as_bytes),
-    );
+    let mut chain: Vec<_> = headers
+        .get_all("x-forwarded-for")
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     chain.push(peer.as_bytes());
     if let Ok(chain) = HeaderValue::try_from(chain.join(&b", "[..])) {
         headers.insert("x-forwarded-for", chain);

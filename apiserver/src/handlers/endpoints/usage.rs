@@ -62,8 +62,8 @@ fn writer(server: &ApiServerState, object: &StoredObject) -> Option<String> {
 impl ObjectTotals {
     fn add(&mut self, name: &str, object: &StoredObject) {
         let (count, bytes) = self.0.entry(name.to_owned()).or_default();
-        *count = *count + 1;
-        *bytes = *bytes + object.cost();
+        *count += 1;
+        *bytes += object.cost();
     }
 
     fn rows(self) -> Tree {

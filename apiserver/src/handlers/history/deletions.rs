@@ -179,13 +179,17 @@ impl<'a> DeletionTracer<'a> {
                 owners.take(OWNERS_MAX).filter_map(owner).collect()
             }
             ("pods", "pod-garbage-collector") => {
-                Vec::from_iter(named("nodes", "", tree::str_at(&object()?, "spec.nodeName"), ""))
+                named("nodes", "", tree::str_at(&object()?, "spec.nodeName"), "")
+                    .into_iter()
+                    .collect::<Vec<_>>()
             }
             ("persistentvolumes", _) => {
                 let object = object()?;
                 let [namespace, name, uid] = ["namespace", "name", "uid"]
                     .map(|field| tree::str_at(&object["spec"]["claimRef"], field));
-                Vec::from_iter(named("persistentvolumeclaims", namespace, name, uid))
+                named("persistentvolumeclaims", namespace, name, uid)
+                    .into_iter()
+                    .collect::<Vec<_>>()
             }
             ("secrets", _) => {
                 let object = object()?;
@@ -195,13 +199,24 @@ impl<'a> DeletionTracer<'a> {
                         .as_str()
                         .unwrap_or_default()
                 });
-                Vec::from_iter(named("serviceaccounts", namespace, name, uid))
+                named("serviceaccounts", namespace, name, uid)
+                    .into_iter()
+                    .collect::<Vec<_>>()
             }
-            ("endpoints", _) => Vec::from_iter(named("services", namespace, name, "")),
-            (_, "apiserver") => Vec::from_iter(named(DEFINITIONS, "", resource, "")),
+            ("endpoints", _) => named("services", namespace, name, "")
+                .into_iter()
+                .collect::<Vec<_>>(),
+            (_, "apiserver") => named(DEFINITIONS, "", resource, "")
+                .into_iter()
+                .collect::<Vec<_>>(),
             _ => Vec::new(),
         };
-        Ok([direct, Vec::from_iter(named("namespaces", "", namespace, ""))])
+        Ok([
+            direct,
+            named("namespaces", "", namespace, "")
+                .into_iter()
+                .collect::<Vec<_>>(),
+        ])
     }
 
     /// Whether an object was bound to go when the earlier request was made. Otherwise a later write has caused its deletion: one that

@@ -156,7 +156,7 @@ impl ReportCollector for VersionsReport<'_> {
 
     fn change(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
         let lines = std::mem::take(&mut self.lines);
-        let parts = Vec::from_iter(std::mem::take(&mut self.parts));
+        let parts: Vec<_> = std::mem::take(&mut self.parts).into_iter().collect();
         let described = self.deletions.described(record)?;
         let is_update = described["change"] == "updated";
         if self.hides && is_update && automatic::in_versions(record.origin.as_deref(), &parts) {

@@ -151,8 +151,8 @@ impl ChunkedList {
         let mut count = 0;
         let mut bytes = 0;
         for entry in self.items.iter() {
-            count = count + 1;
-            bytes = bytes + entry.object.bytes.len();
+            count += 1;
+            bytes += entry.object.bytes.len();
             if bytes >= CHUNK_BYTES {
                 break;
             }

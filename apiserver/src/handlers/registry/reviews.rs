@@ -109,7 +109,7 @@ async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) 
                 let others = status["evaluationError"].as_str().map(str::to_owned);
                 let own = "webhook authorizer does not support user rule resolution".to_owned();
                 status["evaluationError"] =
-                    values::go::aggregate(&Vec::from_iter(others.into_iter().chain([own]))).into();
+                    values::go::aggregate(&others.into_iter().chain([own]).collect::<Vec<_>>()).into();
                 status["incomplete"] = true.into();
             }
             status

@@ -524,11 +524,10 @@ impl RestoreSet {
         let mut plan = selection.plan(context, reader.now())?;
         self.warnings
             .extend(plan.warnings.iter().map(ToString::to_string));
-        let returning = Vec::from_iter(
-            selected
-                .iter()
-                .filter(|it| plan.decisions.contains_key(&it.object.key)),
-        );
+        let returning: Vec<_> = selected
+            .iter()
+            .filter(|it| plan.decisions.contains_key(&it.object.key))
+            .collect();
         let uids: BTreeSet<&str> = returning.iter().map(|entry| &*entry.object.uid).collect();
         for entry in owners_first(&returning) {
             let Some(ObjectDecision::Write(object)) = plan.decisions.remove(&entry.object.key) else {
@@ -629,7 +628,7 @@ fn owners_first<'a>(entries: &[&'a Arc<Entry>]) -> Vec<&'a Entry> {
         .collect();
     let mut ordered = Vec::new();
     for entry in entries {
-        let mut path = Vec::from_iter(open.remove(&*entry.object.uid));
+        let mut path: Vec<_> = open.remove(&*entry.object.uid).into_iter().collect();
         while let Some(&last) = path.last() {
             let mut owners = last.object.owners.iter().take_while(|_| path.len() < DEPTH_MAX);
             match owners.find_map(|uid| open.remove(&**uid)) {

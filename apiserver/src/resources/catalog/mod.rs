@@ -381,12 +381,11 @@ impl Catalog {
 
     fn new(kinds: Vec<Arc<ServedKind>>, gates: FeatureGates) -> Self {
         let hasher = RandomState::default();
-        let mut index = Vec::from_iter(
-            kinds
-                .iter()
-                .map(|kind| hasher.hash_one(path(&kind.resource)))
-                .zip(0..),
-        );
+        let mut index: Vec<_> = kinds
+            .iter()
+            .map(|kind| hasher.hash_one(path(&kind.resource)))
+            .zip(0..)
+            .collect();
         index.sort_unstable();
         let groups: HashSet<(&str, &str)> = kinds
             .iter()

@@ -20,7 +20,7 @@ pub(super) fn json(json: &[u8]) -> serde_json::Result<Vec<u8>> {
 
 /// Returns YAML.
 pub(super) fn yaml(json: &[u8]) -> serde_json::Result<Vec<u8>> {
-    let members = yaml::sorted(Vec::from_iter(members(json)?), &|(key, _)| key);
+    let members = yaml::sorted(members(json)?.into_iter().collect::<Vec<_>>(), &|(key, _)| key);
     let mut out = String::new();
     for (key, member) in members {
         match member {

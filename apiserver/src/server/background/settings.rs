@@ -61,7 +61,9 @@ async fn prepare(server: Arc<ApiServerState>) {
 
 async fn create_roles(server: &Arc<ApiServerState>) {
     let gates = server.catalog().gates.enabled();
-    let objects = Vec::from_iter(gates.flat_map(|gate| access::bootstrap::objects_of(gate.roles)));
+    let objects: Vec<_> = gates
+        .flat_map(|gate| access::bootstrap::objects_of(gate.roles))
+        .collect();
     for object in objects {
         ensure(server, object).await;
     }

@@ -51,7 +51,7 @@ async fn an_address_cannot_fill_the_memory_while_the_token_webhook_is_silent() {
             format!("{number:0>8000}"),
         )
     });
-    let mut waiting = FuturesUnordered::from_iter(requests);
+    let mut waiting: FuturesUnordered<_> = requests.into_iter().collect();
     assert_eq!(waiting.next().await, Some(429));
 
     let socket = TcpSocket::new_v4().unwrap();

@@ -230,7 +230,7 @@ fn pod_spec() -> Value {
         "containers": [{
             "name": "web", "image": "example.com/shop/web:1.2.3", "args": ["--port=8080", "--verbose"],
             "ports": [{"name": "web", "containerPort": 8080}],
-            "env": Vec::from_iter((0..6).map(variable)),
+            "env": (0..6).map(variable).collect::<Vec<_>>(),
             "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
             "readinessProbe": {"httpGet": {"path": "/ready", "port": 8080}},
         }],

@@ -13,7 +13,7 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         let HistoryFact::Restored(values) = &restore.fact else {
             continue;
         };
-        let values = BTreeSet::from_iter(values);
+        let values: BTreeSet<_> = values.iter().collect();
         for entry in history {
             let HistoryFact::Saved(value) = &entry.fact else {
                 continue;

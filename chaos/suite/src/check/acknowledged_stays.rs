@@ -22,7 +22,7 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         let HistoryFact::Elements(elements) = &list.fact else {
             continue;
         };
-        let elements = BTreeSet::from_iter(elements);
+        let elements: BTreeSet<_> = elements.iter().collect();
         for entry in history.iter().filter(|entry| entry.is_ok()) {
             match &entry.fact {
                 HistoryFact::Add(element) if !removed.contains(element) => {

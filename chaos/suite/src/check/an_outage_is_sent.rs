@@ -8,7 +8,10 @@ use crate::history::{FindingKey, HistoryEntry, HistoryFact, RunMicros, SECOND};
 pub const SILENCE_MAX: RunMicros = 300 * SECOND;
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
-    let visits = Vec::from_iter(history.iter().filter(|entry| entry.fact == HistoryFact::Served));
+    let visits: Vec<_> = history
+        .iter()
+        .filter(|entry| entry.fact == HistoryFact::Served)
+        .collect();
     for outage in visits.split(|visit| visit.is_ok()) {
         let Some((first, last)) = outage.first().zip(outage.last()) else {
             continue;
@@ -66,9 +69,9 @@ mod tests {
                 EntryOutcome::Ok
             }
         };
-        let mut history = Vec::from_iter(
-            (0..600).map(|second| entry(second, second, outcome(second), HistoryFact::Served)),
-        );
+        let mut history: Vec<_> = (0..600)
+            .map(|second| entry(second, second, outcome(second), HistoryFact::Served))
+            .collect();
         let cause = FindingKey {
             name: "NodeNotReady".into(),
             subject: "node/a".into(),

@@ -10,7 +10,7 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     for entry in history {
         match entry.fact {
             HistoryFact::Release(object) if entry.outcome != EntryOutcome::Failed => {
-                drop(released.insert(object))
+                released.insert(object);
             }
             HistoryFact::Gone(object) => {
                 verdict.demand(released.contains(&object), "a finalizer was skipped", &[entry])

@@ -10,8 +10,8 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         let HistoryFact::Families { owners, dependents } = &list.fact else {
             continue;
         };
-        let owners = BTreeSet::from_iter(owners);
-        let dependents = BTreeSet::from_iter(dependents);
+        let owners: BTreeSet<_> = owners.iter().collect();
+        let dependents: BTreeSet<_> = dependents.iter().collect();
         for entry in history {
             let HistoryFact::Dependent(family) = &entry.fact else {
                 continue;

@@ -92,7 +92,7 @@ impl ListHistory<'_> {
             let is_unfinished = |writer: &usize| *writer != reader && self.last.get(writer) != values.last();
             let (name, other) = if writers().count() < values.len() {
                 ("garbage read: a value was never appended", reader)
-            } else if BTreeSet::from_iter(values).len() < values.len() {
+            } else if values.iter().collect::<BTreeSet<_>>().len() < values.len() {
                 ("duplicate elements: an append took effect twice", reader)
             } else if let Some(writer) =
                 writers().find(|writer| transactions[*writer].outcome == EntryOutcome::Failed)

@@ -137,7 +137,7 @@ impl<'a> FaultEpisode<'a> {
             verdict.demand(
                 is_named,
                 &text,
-                &Vec::from_iter([self.fault].into_iter().chain(last)),
+                &[self.fault].into_iter().chain(last).collect::<Vec<_>>(),
             );
         }
         for report in observers(self.history).into_iter().flat_map(during) {
@@ -170,7 +170,7 @@ impl<'a> FaultEpisode<'a> {
                     .into_iter()
                     .chain(after().last().map(|report| report.entry));
                 let text = format!("server {observer:?} is not healthy after the repair");
-                verdict.demand(is_healthy, &text, &Vec::from_iter(evidence));
+                verdict.demand(is_healthy, &text, &evidence.into_iter().collect::<Vec<_>>());
             }
         }
     }

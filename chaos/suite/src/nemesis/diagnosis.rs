@@ -245,7 +245,10 @@ mod tests {
             let texts = any_of
                 .into_iter()
                 .map(|FindingKey { name, subject }| format!("{name} {subject}"));
-            format!("{server}: {}\n", Vec::from_iter(texts).join(", ").trim())
+            format!(
+                "{server}: {}\n",
+                texts.into_iter().collect::<Vec<_>>().join(", ").trim()
+            )
         };
         of(fault, &["a", "b", "c"], &victims)
             .unwrap_or_default()

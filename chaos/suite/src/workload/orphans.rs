@@ -36,7 +36,7 @@ pub async fn run(mut client: WorkloadClient) {
         }
     }
     let is_collected = |list: &Value| {
-        let owners = BTreeSet::from_iter(numbered(list, "owner-"));
+        let owners: BTreeSet<_> = numbered(list, "owner-").into_iter().collect();
         numbered(list, "dependent-")
             .iter()
             .all(|family| owners.contains(family))

@@ -135,7 +135,7 @@ async fn verify_if_advised(commands: &dyn AdminCommands, server: usize, status: 
             .next()
             .unwrap_or_default();
         commands
-            .run(server, &Vec::from_iter(advice.split(' ').skip(1)))
+            .run(server, &advice.split(' ').skip(1).collect::<Vec<_>>())
             .await;
     }
 }

@@ -77,7 +77,11 @@ impl TaintProgressController {
     /// The reason and the message.
     fn describe(&self, rule: &Value) -> (&'static str, Vec<String>) {
         let (devices, pods) = self.affected(rule);
-        let namespaces = BTreeSet::from_iter(pods.iter().map(|pod| &pod.namespace)).len();
+        let namespaces = pods
+            .iter()
+            .map(|pod| &pod.namespace)
+            .collect::<BTreeSet<_>>()
+            .len();
         let namespaces = counted(namespaces, "namespace", "different namespaces");
         match str_at(rule, "spec.taint.effect") {
             "NoExecute" if pods.is_empty() => ("NotStarted", Vec::new()),
@@ -131,7 +135,10 @@ impl TaintProgressController {
                 .iter()
                 .map(move |device| [driver, pool, str_at(device, "name")])
         });
-        BTreeSet::from_iter(devices.filter(|device| selects(rule, *device))).len()
+        devices
+            .filter(|device| selects(rule, *device))
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct TooManyTerms<'a>(pub(crate) &'a BTreeSet<String>);
 
 impl FromIterator<AffinityTerm> for AffinityTerms {
     fn from_iter<I: IntoIterator<Item = AffinityTerm>>(terms: I) -> AffinityTerms {
-        let all = Vec::from_iter(terms);
+        let all: Vec<_> = terms.into_iter().collect();
         let steps = all.iter().map(AffinityTerm::steps).sum();
         AffinityTerms {
             index: (steps > UNINDEXED_STEPS_MAX).then(|| Box::new(TermIndex::of(&all))),

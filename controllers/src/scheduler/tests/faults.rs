@@ -66,8 +66,10 @@ async fn a_pod_whose_binding_panics_is_tried_again() {
         }
     });
     let client = kube::Client::new(service, "default");
-    let mut config = SchedulerConfig::default();
-    config.is_elected = true;
+    let mut config = SchedulerConfig {
+        is_elected: true,
+        ..SchedulerConfig::default()
+    };
     config.backoff.first = jiff::SignedDuration::from_millis(10);
     let running = run(
         |_| client.clone(),

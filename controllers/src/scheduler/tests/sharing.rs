@@ -48,10 +48,10 @@ proptest! {
             let shared = result_with(&mut memo, &profile, &pod, &snapshot);
             prop_assert_eq!(&shared, &result(&pod, &snapshot));
             // The numbers of the domains outlive the classes.
-            let nodes = Vec::from_iter(snapshot.nodes().skip(number));
+            let nodes: Vec<_> = snapshot.nodes().skip(number).collect();
             let incoming = &memo.class(&pod, &profile, &snapshot).incoming;
             for spread in [true, false].into_iter().flat_map(|hard| super::super::spread::TopologySpread::all(incoming, &snapshot, hard)) {
-                let found = Vec::from_iter(nodes.iter().map(|(node, _)| spread.domain(node)).zip(spread.counts_near(&snapshot, &nodes)));
+                let found: Vec<_> = nodes.iter().map(|(node, _)| spread.domain(node)).zip(spread.counts_near(&snapshot, &nodes)).collect();
                 for (domain, (number, count)) in &found {
                     prop_assert_eq!((*count, *number == 0), (domain.map_or(0, |one| spread.count(one)), domain.is_none()));
                     prop_assert!(found.iter().all(|(other, (its, _))| (other == domain) == (its == number)));
@@ -142,11 +142,10 @@ fn a_new_class_reads_only_the_nodes_with_pods_that_its_rules_concern() {
     let read = |snapshot: &SchedulerSnapshot, selector| {
         let pod = avoiding("w2", selector);
         let rules = crate::scheduler::rules::AffinityRules::of(&pod).unwrap();
-        String::from_iter(
-            snapshot
-                .related(&pod, rules.terms())
-                .map(|(placed, _)| placed.pod.metadata.name.as_str()),
-        )
+        snapshot
+            .related(&pod, rules.terms())
+            .map(|(placed, _)| placed.pod.metadata.name.as_str())
+            .collect::<String>()
     };
     assert_eq!(
         [

@@ -423,7 +423,7 @@ fn a_pod_waits_for_a_locked_volume_and_follows_it() {
 #[test]
 fn the_search_for_hundreds_of_volumes_has_a_limit() {
     let mut snapshot = cluster(json!({}));
-    let names = Vec::from_iter((0..3000).map(|number| number.to_string()));
+    let names: Vec<_> = (0..3000).map(|number| number.to_string()).collect();
     names
         .iter()
         .for_each(|name| add_claim(&mut snapshot, name, json!({})));
@@ -432,7 +432,7 @@ fn the_search_for_hundreds_of_volumes_has_a_limit() {
         .for_each(|name| add_volume(&mut snapshot, name, json!({})));
     // The first exceeds the limit before the volumes are searched, the second on a node.
     for (count, is_refused) in [(3000, true), (450, true), (30, false)] {
-        let claims = Vec::from_iter(names[..count].iter().map(String::as_str));
+        let claims: Vec<_> = names[..count].iter().map(String::as_str).collect();
         let result = result(&using("w", &claims), &snapshot);
         assert_eq!(
             result.starts_with("the pod needs more than"),

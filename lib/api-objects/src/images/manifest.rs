@@ -98,13 +98,12 @@ impl Platform {
     /// Such as `linux/arm/v7`.
     pub fn name(&self) -> String {
         let variant = self.variant.iter().filter(|variant| !variant.is_empty());
-        Vec::from_iter(
-            [&self.os, &self.architecture]
-                .into_iter()
-                .chain(variant)
-                .map(String::as_str),
-        )
-        .join("/")
+        [&self.os, &self.architecture]
+            .into_iter()
+            .chain(variant)
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join("/")
     }
 }
 

@@ -85,11 +85,10 @@ impl IndexedObjects {
         let requirements =
             fixed.chain(listing.map(|requirement| (&requirement.key, &requirement.values[..])));
         let postings = requirements.map(|(name, values)| {
-            Vec::from_iter(
-                values
-                    .iter()
-                    .map(|value| index.get(&term(namespace, Some((name, value))))),
-            )
+            values
+                .iter()
+                .map(|value| index.get(&term(namespace, Some((name, value)))))
+                .collect::<Vec<_>>()
         });
         let rarest = postings.min_by_key(|sets| sets.iter().map(|slots| slots.len()).sum::<usize>())?;
         Some(rarest.into_iter().flatten().collect())

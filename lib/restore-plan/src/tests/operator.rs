@@ -247,13 +247,13 @@ impl Operator {
     }
 
     fn restore_by_name(&mut self) -> Checked {
-        let manual = Vec::from_iter(
-            self.world
-                .backups
-                .iter()
-                .filter(|one| one.is_manual)
-                .map(|one| one.state),
-        );
+        let manual: Vec<_> = self
+            .world
+            .backups
+            .iter()
+            .filter(|one| one.is_manual)
+            .map(|one| one.state)
+            .collect();
         let Some(&state) = manual.get(self.below(manual.len().max(1))) else {
             return Ok(());
         };
@@ -454,8 +454,10 @@ impl Operator {
             let mut record = image.record_at(time(self.world.now(), 0));
             // A server copies an image from its backup to a node, and the leader finds that no node has a lost one.
             for one in record.iter_mut().filter(|_| image.obstacle.is_none()) {
-                one.image.nodes =
-                    Vec::from_iter((image.source != BlobLocation::Lost).then(|| "n".to_owned()));
+                one.image.nodes = (image.source != BlobLocation::Lost)
+                    .then(|| "n".to_owned())
+                    .into_iter()
+                    .collect::<Vec<_>>();
             }
             self.set_record(record.or(self.record.clone()));
         }
@@ -520,7 +522,7 @@ impl Operator {
         RestoreInventory {
             objects: sources.into_iter().filter_map(state).collect(),
             volumes: vec![vec![volume]],
-            images: Vec::from_iter(image),
+            images: image.into_iter().collect(),
         }
     }
 
@@ -612,7 +614,7 @@ impl Operator {
 
 #[test]
 fn each_step_back_gives_the_latest_state_that_is_not_after_the_moment() {
-    let failures = Vec::from_iter((0..SEEDS).filter_map(|seed| play(seed, None).err()));
+    let failures: Vec<_> = (0..SEEDS).filter_map(|seed| play(seed, None).err()).collect();
     assert!(
         failures.is_empty(),
         "{} seeds fail, such as {}",

@@ -136,7 +136,7 @@ impl TransitionTable {
                     break;
                 }
                 state = entry;
-                at = at + length;
+                at += length;
                 if state < self.idle_end {
                     idle_at = at;
                 }

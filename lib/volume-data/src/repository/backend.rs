@@ -274,9 +274,12 @@ impl ReadBackend for RusticBackend {
 
     fn list_with_size(&self, file_type: FileType) -> RusticResult<Vec<(Id, u32)>> {
         self.noted(match kind(file_type) {
-            RepositoryFileKind::Config => self
-                .exists()
-                .map(|exists| Vec::from_iter(exists.then_some((Id::default(), 0)))),
+            RepositoryFileKind::Config => self.exists().map(|exists| {
+                exists
+                    .then_some((Id::default(), 0))
+                    .into_iter()
+                    .collect::<Vec<_>>()
+            }),
             kind => self.files(kind),
         })
     }
@@ -392,12 +395,11 @@ pub(super) fn describe(snapshot: &SnapshotFile) -> ResticSnapshot {
 /// The messages of rustic have several paragraphs.
 pub(super) fn one_line(text: &str) -> String {
     const WORDS_MAX: usize = 60;
-    Vec::from_iter(
-        text.trim_start_matches("Error: ")
-            .split_whitespace()
-            .take(WORDS_MAX),
-    )
-    .join(" ")
+    text.trim_start_matches("Error: ")
+        .split_whitespace()
+        .take(WORDS_MAX)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn kind(file_type: FileType) -> RepositoryFileKind {

@@ -49,7 +49,7 @@ pub(crate) fn back_up(
             draft: None,
         });
     }
-    let sources = Vec::from_iter(volumes.iter().map(|volume| &volume.source));
+    let sources: Vec<_> = volumes.iter().map(|volume| &volume.source).collect();
     let taken = PointInTimeCopy {
         link,
         tuning,

@@ -91,7 +91,7 @@ fn configuration(key: &RepositoryKey) -> ConfigFile {
 
 fn list(link: &WorkerPipes, backend: &Arc<RusticBackend>) -> Result<VolumeCommandOutcome> {
     let mut warnings = Vec::new();
-    let snapshots = Vec::from_iter(backend.snapshots(&mut warnings)?.iter().map(describe));
+    let snapshots: Vec<_> = backend.snapshots(&mut warnings)?.iter().map(describe).collect();
     link.request(
         "report the snapshots",
         0,
@@ -108,7 +108,10 @@ fn list(link: &WorkerPipes, backend: &Arc<RusticBackend>) -> Result<VolumeComman
 
 fn prune(backend: &Arc<RusticBackend>, forget: &[ids::SnapshotId], grace: Duration) -> Result<()> {
     let repository = backend.open()?;
-    let forget = Vec::from_iter(forget.iter().filter_map(|id| id.parse::<SnapshotId>().ok()));
+    let forget: Vec<_> = forget
+        .iter()
+        .filter_map(|id| id.parse::<SnapshotId>().ok())
+        .collect();
     backend.explain("remove the snapshots", repository.delete_snapshots(&forget))?;
     let keep_delete = SignedDuration::try_from(grace)
         .and_then(Span::try_from)

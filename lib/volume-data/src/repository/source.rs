@@ -187,7 +187,7 @@ impl LazyFileReader {
             let blobs = (data.start - self.offset) / BLOB;
             self.holes
                 .extend((blobs > 0).then_some(((self.given / BLOB) as usize, blobs)));
-            self.offset = self.offset + blobs * BLOB;
+            self.offset += blobs * BLOB;
             self.data_end = data.end.next_multiple_of(BLOB);
         }
         let end = if self.offset < self.data_end {
@@ -230,7 +230,9 @@ impl Drop for LazyFileReader {
 }
 
 fn path_of(record: &ListedFile) -> PathBuf {
-    PathBuf::from_iter([OsStr::new(TOP), OsStr::from_bytes(&record.entry.path)])
+    [OsStr::new(TOP), OsStr::from_bytes(&record.entry.path)]
+        .into_iter()
+        .collect()
 }
 
 fn is_like_empty_directory(contents: &FileContents) -> io::Result<bool> {

@@ -392,7 +392,12 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
     assert!(counts[2..].iter().all(|count| *count == counts[1]), "{counts:?}");
 
     // A crash may leave files without their content.
-    let cached = || Vec::from_iter(fs::read_dir(&cache).unwrap().map(|file| file.unwrap().path()));
+    let cached = || {
+        fs::read_dir(&cache)
+            .unwrap()
+            .map(|file| file.unwrap().path())
+            .collect::<Vec<_>>()
+    };
     cached().iter().for_each(|path| fs::write(path, "").unwrap());
     assert_same(&site.restore(&back_up(8).1).unwrap(), &describe(&site.files), 0);
     let before = cached().len();

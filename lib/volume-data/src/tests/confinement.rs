@@ -43,7 +43,7 @@ fn request(
             tags: Vec::new(),
         };
         let outcome = VolumeCommandOutcome {
-            snapshots: Vec::from_iter(named.map(snapshot)),
+            snapshots: named.map(snapshot).into_iter().collect(),
             ..VolumeCommandOutcome::default()
         };
         VolumeFrame::Control(ControlMessage::Done(outcome))

@@ -149,7 +149,10 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
 fn a_large_backup_to_a_full_destination_ends_with_the_reason() {
     let site = Site::new();
     let block = Random(0).bytes(1 << 20);
-    site.write("large", Vec::from_iter((0..30).map(|cut| &block[cut..])).concat());
+    site.write(
+        "large",
+        (0..30).map(|cut| &block[cut..]).collect::<Vec<_>>().concat(),
+    );
     cool_down();
     site.repository.on_call(|operation, _| {
         if operation == "put" {
@@ -173,13 +176,12 @@ fn a_prune_frees_space_after_the_grace_period_and_restic_accepts_the_result() {
     maintain(&site.repository, prune(&[&first, "unknown"], PRUNE_GRACE)).unwrap();
     assert!(site.repository.bytes() > 350_000);
     assert_eq!(
-        Vec::from_iter(
-            maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL))
-                .unwrap()
-                .snapshots
-                .iter()
-                .map(|kept| &kept.id)
-        ),
+        maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL))
+            .unwrap()
+            .snapshots
+            .iter()
+            .map(|kept| &kept.id)
+            .collect::<Vec<_>>(),
         [&second]
     );
     site.restic(&["check", "--read-data"]);

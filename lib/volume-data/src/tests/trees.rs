@@ -288,7 +288,10 @@ fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
 fn paths(root: &Path) -> Vec<PathBuf> {
     let mut all = vec![root.to_owned()];
     if root.symlink_metadata().unwrap().is_dir() {
-        let mut entries = Vec::from_iter(fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path()));
+        let mut entries: Vec<_> = fs::read_dir(root)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .collect();
         entries.sort();
         all.extend(entries.iter().flat_map(|path| paths(path)));
     }

@@ -130,12 +130,11 @@ pub(super) fn attribute_names(path: &Path) -> rustix::io::Result<Vec<Bytes>> {
     };
     // Only xfs has these, as a second view of the access control lists.
     let is_kept = |name: &&[u8]| !name.is_empty() && !name.starts_with(b"trusted.SGI_ACL_");
-    let mut names = Vec::from_iter(
-        list[..length]
-            .split(|byte| *byte == 0)
-            .filter(is_kept)
-            .map(Bytes::copy_from_slice),
-    );
+    let mut names: Vec<_> = list[..length]
+        .split(|byte| *byte == 0)
+        .filter(is_kept)
+        .map(Bytes::copy_from_slice)
+        .collect();
     names.sort_unstable();
     Ok(names)
 }

@@ -7,13 +7,13 @@ use super::*;
 use crate::certificate::PemKeyPair;
 
 fn ingress(name: &str, hosts: &str) -> Value {
-    let tls = json!({"secretName": "tls", "hosts": Vec::from_iter(hosts.split_whitespace())});
+    let tls = json!({"secretName": "tls", "hosts": hosts.split_whitespace().collect::<Vec<_>>()});
     json!({"metadata": {"namespace": "shop", "name": name, "annotations": {ANNOTATION: "true"}}, "spec": {"tls": [tls]}})
 }
 
 fn secret(hosts: &str, directory: &str) -> Value {
     let mut params =
-        rcgen::CertificateParams::new(Vec::from_iter(hosts.split(' ').map(String::from))).unwrap();
+        rcgen::CertificateParams::new(hosts.split(' ').map(String::from).collect::<Vec<_>>()).unwrap();
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.not_after = rcgen::date_time_ymd(1970, 4, 1);
     let key = rcgen::KeyPair::generate().unwrap();
@@ -43,11 +43,10 @@ fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal)
             hosts: hosts.split(' ').map(String::from).collect(),
         });
     }
-    let ingresses = &Vec::from_iter(
-        ingresses
-            .iter()
-            .map(|one| Arc::new(json_tree::from_value(one.clone()).unwrap())),
-    );
+    let ingresses = &ingresses
+        .iter()
+        .map(|one| Arc::new(json_tree::from_value(one.clone()).unwrap()))
+        .collect::<Vec<_>>();
     let secret: Option<UntypedObject> = secret.map(|secret| json_tree::from_value(secret.clone()).unwrap());
     let view = SecretView {
         key: &ObjectKey::new("shop", "tls"),
@@ -57,7 +56,7 @@ fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal)
         directory: "real",
     };
     let plan = plan(&view, Timestamp::from_second(day * 86_400).unwrap());
-    assert_eq!(Vec::from_iter(plan.order).join(" "), order);
+    assert_eq!(plan.order.into_iter().collect::<Vec<_>>().join(" "), order);
     assert_eq!(plan.refusal.is_none(), refusal.is_empty(), "{:?}", plan.refusal);
     assert!(
         plan.refusal.as_ref().is_none_or(|why| why.contains(refusal)),
@@ -124,6 +123,6 @@ fn an_invalid_request_is_explained() {
     check(&[misspelled], None, 0, ("", "\"true\" or \"false\""));
     check(&[ingress("web", "")], None, 0, ("", "needs hosts"));
     check(&[ingress("of-other-class", "a.x")], None, 0, ("", "not served"));
-    let many = Vec::from_iter((0..=HOSTS_MAX).map(|number| format!("n{number}.shop")));
+    let many: Vec<_> = (0..=HOSTS_MAX).map(|number| format!("n{number}.shop")).collect();
     check(&[ingress("web", &many.join(" "))], None, 0, ("", "more than 100"));
 }

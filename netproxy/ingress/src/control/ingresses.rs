@@ -48,7 +48,10 @@ fn is_ours(context: &PlanContext<'_>, ingress: &UntypedObject) -> bool {
 
 fn disowned(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<String> {
     let classes = match class_of(ingress) {
-        Some(name) => Vec::from_iter(context.get(PlanInputKind::IngressClass, &ObjectKey::new("", name))),
+        Some(name) => context
+            .get(PlanInputKind::IngressClass, &ObjectKey::new("", name))
+            .into_iter()
+            .collect::<Vec<_>>(),
         None => context.all(PlanInputKind::IngressClass),
     };
     foreign_because(ingress, classes.iter().map(|class| &***class))
@@ -99,7 +102,7 @@ pub fn entrance(context: &PlanContext<'_>) -> ConfigPlan {
 pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan {
     if let disowned @ Some(_) = disowned(context, ingress) {
         return ConfigPlan {
-            warnings: Vec::from_iter(missing_class(context, ingress)),
+            warnings: missing_class(context, ingress).into_iter().collect(),
             disowned,
             ..ConfigPlan::default()
         };
@@ -276,7 +279,7 @@ impl<'a> IngressCompiler<'a> {
             is_closed: false,
             annotation_warnings: Vec::new(),
             refused: BTreeSet::new(),
-            warnings: Vec::from_iter(invalid),
+            warnings: invalid.into_iter().collect(),
         }
     }
 
@@ -354,15 +357,14 @@ impl<'a> IngressCompiler<'a> {
         let spec = &self.ingress.spec;
         let namespace = &self.ingress.metadata.namespace;
         let unlisted = secured(self.ingress).filter(|tls| items(&tls["hosts"]).is_empty());
-        let secrets = BTreeSet::from_iter(unlisted.map(|tls| text(&tls["secretName"])));
+        let secrets: BTreeSet<_> = unlisted.map(|tls| text(&tls["secretName"])).collect();
         let found = |name| plan::certificate(self.context, &ObjectKey::new(namespace, name)).ok();
-        let secrets = Vec::from_iter(secrets.into_iter().filter_map(found));
-        let names = BTreeSet::from_iter(
-            secrets
-                .iter()
-                .flat_map(|secret| secret.names())
-                .map(String::as_str),
-        );
+        let secrets: Vec<_> = secrets.into_iter().filter_map(found).collect();
+        let names: BTreeSet<_> = secrets
+            .iter()
+            .flat_map(|secret| secret.names())
+            .map(String::as_str)
+            .collect();
         let is_named =
             |host: &str| names.contains(host) || wildcard(host).is_some_and(|wide| names.contains(&*wide));
         let rules = items(&spec["rules"]);
@@ -385,7 +387,7 @@ impl<'a> IngressCompiler<'a> {
             let Ok(secret) = found.map_err(|problem| self.warn(problem)) else {
                 continue;
             };
-            let hosts = Vec::from_iter(hosts_of(tls).filter(|host| taken.insert(host)));
+            let hosts: Vec<_> = hosts_of(tls).filter(|host| taken.insert(host)).collect();
             let names = if items(&tls["hosts"]).is_empty() {
                 secret.names()
             } else {

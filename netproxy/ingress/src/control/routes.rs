@@ -95,7 +95,7 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
     ConfigPlan {
         config,
         status,
-        warnings: Vec::from_iter(warning),
+        warnings: warning.into_iter().collect(),
         ..ConfigPlan::default()
     }
 }

@@ -164,7 +164,7 @@ fn patch(kind: PlanInputKind, object: &Value, cause: WithdrawalCause<'_>, now: T
         }),
         _ => {
             let parents = items(&status["parents"]);
-            let others = Vec::from_iter(parents.iter().filter(|parent| parent["controllerName"] != CONTROLLER));
+            let others: Vec<_> = parents.iter().filter(|parent| parent["controllerName"] != CONTROLLER).collect();
             (others.len() < parents.len()).then(|| json!({"metadata": {}, "status": {"parents": others}}))
         }
     }
@@ -177,7 +177,10 @@ fn is_due(object: &Value, addresses: &Value, path: &[&str], cause: WithdrawalCau
             .fold(&entry["fieldsV1"], |fields, name| &fields[*name])
             .is_object()
     };
-    let owners = Vec::from_iter(items(&object["metadata"]["managedFields"]).iter().filter(owns));
+    let owners: Vec<_> = items(&object["metadata"]["managedFields"])
+        .iter()
+        .filter(owns)
+        .collect();
     if items(addresses).is_empty() || owners.is_empty() {
         return cause.was_compiled;
     }
@@ -242,12 +245,14 @@ mod tests {
             (&[STATUS_MANAGER], false, false, false),
         ] {
             let fields = json!({"f:status": {"f:addresses": {}, "f:loadBalancer": {"f:ingress": {}}}});
-            let entries = Vec::from_iter(
-                managers
-                    .iter()
-                    .map(|name| json!({"manager": name, "fieldsV1": fields})),
-            );
-            let addresses = Vec::from_iter(has_address.then(|| json!({"ip": "192.0.2.1"})));
+            let entries: Vec<_> = managers
+                .iter()
+                .map(|name| json!({"manager": name, "fieldsV1": fields}))
+                .collect();
+            let addresses: Vec<_> = has_address
+                .then(|| json!({"ip": "192.0.2.1"}))
+                .into_iter()
+                .collect();
             let status = json!({"addresses": addresses, "loadBalancer": {"ingress": addresses}});
             let object = json!({"metadata": {"managedFields": entries}, "status": status});
             for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway] {

@@ -295,7 +295,7 @@ fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str)
         .enumerate()
     {
         let mut fields =
-            rcgen::CertificateParams::new(Vec::from_iter(names.split(',').map(str::to_owned))).unwrap();
+            rcgen::CertificateParams::new(names.split(',').map(str::to_owned).collect::<Vec<_>>()).unwrap();
         fields
             .distinguished_name
             .push(rcgen::DnType::CommonName, format!("{key}{}", "+".repeat(at)));

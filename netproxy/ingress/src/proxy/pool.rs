@@ -165,8 +165,8 @@ impl BackendConnectionPool {
         let senders = idle.senders.entry(key).or_default();
         if senders.len() < KEPT_MAX {
             senders.push((sender, 0));
-            idle.count = idle.count + 1;
-            kept.free = kept.free - 1;
+            idle.count += 1;
+            kept.free -= 1;
         }
     }
 

@@ -54,7 +54,8 @@ impl SelectedRule {
             // The table stays unlocked meanwhile: a waiting change would make all requests wait.
             let kept: Vec<_> =
                 table.with_hosts(&address, &host, |hosts| hosts.iter().copied().cloned().collect());
-            route(&Vec::from_iter(&kept), &head, readings, budget).map_err(|_| SearchStopped::Exceeded)
+            route(&kept.iter().collect::<Vec<_>>(), &head, readings, budget)
+                .map_err(|_| SearchStopped::Exceeded)
         });
         Box::pin(searching).await?
     }

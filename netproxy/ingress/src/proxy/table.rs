@@ -370,12 +370,13 @@ impl RoutingTable {
         read: impl FnOnce(&[&Arc<HostRules>]) -> T,
     ) -> T {
         let tables = self.read();
-        read(&Vec::from_iter(
-            tables
+        read(
+            &tables
                 .get(address)
                 .into_iter()
-                .flat_map(|table| table.hosts(REQUESTS, address, host)),
-        ))
+                .flat_map(|table| table.hosts(REQUESTS, address, host))
+                .collect::<Vec<_>>(),
+        )
     }
 }
 

@@ -164,11 +164,11 @@ mod tests {
         ]});
         let manifest = json!([{"RepoTags": ["c:1"]}, {"RepoTags": null}]);
         assert_eq!(
-            Vec::from_iter(names(&index, &manifest)),
+            names(&index, &manifest).into_iter().collect::<Vec<_>>(),
             ["r.example/a:1", "r.example/b:1"]
         );
         assert_eq!(
-            Vec::from_iter(names(&Value::Null, &manifest)),
+            names(&Value::Null, &manifest).into_iter().collect::<Vec<_>>(),
             ["docker.io/library/c:1"]
         );
     }
@@ -189,7 +189,10 @@ mod tests {
         let whole = builder.into_inner().unwrap();
         let mut copied = Vec::new();
         assert_eq!(
-            Vec::from_iter(copy(&whole[..], &mut copied).unwrap()),
+            copy(&whole[..], &mut copied)
+                .unwrap()
+                .into_iter()
+                .collect::<Vec<_>>(),
             ["r.example/a:1"]
         );
         assert_eq!(copied, whole);

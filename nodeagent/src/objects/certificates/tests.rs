@@ -24,7 +24,7 @@ fn server() -> (PodCertificates, Requests) {
                 all.push(object.clone());
                 object
             } else if is_list {
-                json!({ "metadata": {}, "items": Vec::from_iter(all.last().filter(|last| !last.is_null())) })
+                json!({ "metadata": {}, "items": all.last().filter(|last| !last.is_null()).into_iter().collect::<Vec<_>>() })
             } else {
                 json!({ "metadata": { "uid": "u" } })
             };

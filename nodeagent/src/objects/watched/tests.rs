@@ -52,7 +52,7 @@ async fn answer(mut server: watch::Receiver<Server>, uri: http::Uri) -> (u16, Va
             json!({"type": if exists { "MODIFIED" } else { "DELETED" }, "object": now.tree(name)}),
         ),
         (Some(name), None) => {
-            let items = Vec::from_iter(exists.then(|| now.tree(name)));
+            let items: Vec<_> = exists.then(|| now.tree(name)).into_iter().collect();
             (
                 200,
                 json!({"metadata": {"resourceVersion": now.object.0.to_string()}, "items": items}),

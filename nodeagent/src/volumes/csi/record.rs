@@ -99,9 +99,11 @@ pub fn in_use(shared: &AgentContext) -> Result<Vec<String>, StateError> {
     let used = all
         .iter()
         .filter(|(_, one)| one.is_attached && one.step > MountPhase::Released);
-    Ok(Vec::from_iter(
-        used.map(|(_, one)| one.unique_name()).collect::<BTreeSet<_>>(),
-    ))
+    Ok(used
+        .map(|(_, one)| one.unique_name())
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect::<Vec<_>>())
 }
 
 /// Lists the volumes that must not be detached in the Node object.

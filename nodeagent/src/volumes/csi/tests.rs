@@ -90,7 +90,11 @@ impl Driver {
 
     fn take_calls(&self) -> String {
         let calls = std::mem::take(&mut self.0.lock().expect("lock").calls);
-        Vec::from_iter(calls.into_iter().map(|(verb, _)| verb)).join(" ")
+        calls
+            .into_iter()
+            .map(|(verb, _)| verb)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     fn published(&self) -> Publish {
@@ -342,7 +346,10 @@ async fn a_pod_ends_although_its_volume_cannot_be_unstaged_yet() {
     }
     let records = || bench.shared.state.all::<MountRecord>("").expect("readable");
     assert_eq!(
-        Vec::from_iter(records().into_iter().map(|(_, left)| left.step)),
+        records()
+            .into_iter()
+            .map(|(_, left)| left.step)
+            .collect::<Vec<_>>(),
         [MountPhase::Staging]
     );
     driver.ends_with("Unstage", Code::Ok);
@@ -373,7 +380,10 @@ async fn a_volume_that_cannot_be_unpublished_keeps_no_other() {
     }
     assert!(release(&bench.shared, "u").await.is_err());
     let left = bench.shared.state.all::<MountRecord>("").expect("readable");
-    assert_eq!(Vec::from_iter(left.into_iter().map(|(_, one)| one.driver)), ["d"]);
+    assert_eq!(
+        left.into_iter().map(|(_, one)| one.driver).collect::<Vec<_>>(),
+        ["d"]
+    );
 }
 
 #[tokio::test]

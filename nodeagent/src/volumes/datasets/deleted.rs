@@ -92,7 +92,7 @@ fn order_of_removal<T>(kept: Vec<(String, u64, T)>) -> Vec<T> {
         *total += bytes;
         (*total, item)
     };
-    let mut ranked = Vec::from_iter(kept.into_iter().rev().map(with_rest));
+    let mut ranked: Vec<_> = kept.into_iter().rev().map(with_rest).collect();
     ranked.sort_by_key(|(rest, _)| *rest);
     ranked.into_iter().rev().map(|(_, item)| item).collect()
 }

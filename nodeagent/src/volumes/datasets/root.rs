@@ -220,7 +220,7 @@ impl VolumeRoot<'_> {
                 file,
             ))
         };
-        let mut all = Vec::from_iter(self.files()?.into_iter().filter_map(found));
+        let mut all: Vec<_> = self.files()?.into_iter().filter_map(found).collect();
         all.sort();
         Ok(all)
     }

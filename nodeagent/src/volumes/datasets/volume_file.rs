@@ -407,7 +407,10 @@ impl DatasetVolumeFile {
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let stderr = Vec::from_iter(String::from_utf8_lossy(&output.stderr).split_whitespace()).join(" ");
+        let stderr = String::from_utf8_lossy(&output.stderr)
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
         Err(ProgramError::Exit {
             program: program.to_owned(),
             status: output.status,
@@ -449,7 +452,7 @@ fn find_device(table: &str, inode: u64, disk: &str, name: &Path) -> Result<Optio
     for line in table.lines() {
         // losetup pads the numbers of the device with escaped spaces.
         let line = line.replace("\\x20", "");
-        let [device, its_inode, its_disk, path] = Vec::from_iter(line.split_whitespace())[..] else {
+        let [device, its_inode, its_disk, path] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             continue;
         };
         if its_inode == inode && its_disk == disk {

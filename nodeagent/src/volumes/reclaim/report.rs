@@ -118,7 +118,7 @@ impl VolumeDiskReporter {
             .filter_map(|copy| full(annotation(FULL).unwrap_or(""), copy))
             .collect();
         for (key, items) in [(OVERSIZED, oversized), (STRAY, strays), (FULL, full)] {
-            let value = Vec::from_iter(items.into_iter().take(LISTED_MAX)).join(",");
+            let value = items.into_iter().take(LISTED_MAX).collect::<Vec<_>>().join(",");
             if value != annotation(key).unwrap_or("") {
                 changes.insert(key, json!(Some(value).filter(|value| !value.is_empty())));
             }
@@ -147,7 +147,11 @@ impl VolumeDiskReporter {
             .into_iter()
             .filter(|one| !self.deleted.contains_key(one))
             .collect();
-        let count = move || Vec::from_iter(new.into_iter().map(|one| (one.clone(), deleted::bytes(&one))));
+        let count = move || {
+            new.into_iter()
+                .map(|one| (one.clone(), deleted::bytes(&one)))
+                .collect::<Vec<_>>()
+        };
         self.deleted.extend(tokio::task::spawn_blocking(count).await?);
         Ok(self.deleted.values().sum())
     }

@@ -108,7 +108,14 @@ fn uploads_get_checksums_once_a_bucket_with_object_lock_has_asked_for_them() {
         write!(connection, "HTTP/1.1 {status} -\r\n{head}\r\n\r\n{text}").unwrap();
         has_checksum
     };
-    let server = std::thread::spawn(move || Vec::from_iter(listener.incoming().flatten().take(3).map(serve)));
+    let server = std::thread::spawn(move || {
+        listener
+            .incoming()
+            .flatten()
+            .take(3)
+            .map(serve)
+            .collect::<Vec<_>>()
+    });
     for name in ["one", "two"] {
         bucket.put(&name.into(), b"body\n").unwrap();
     }

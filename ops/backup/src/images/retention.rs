@@ -38,7 +38,13 @@ impl ImageBackups {
         let mut sweeping = || {
             let needed = self.needed(used, objects)?;
             let mut notes = self.notes()?;
-            for name in Vec::from_iter(stored.0.keys().filter(|name| !needed.contains(*name)).cloned()) {
+            for name in stored
+                .0
+                .keys()
+                .filter(|name| !needed.contains(*name))
+                .cloned()
+                .collect::<Vec<_>>()
+            {
                 let Some(since) = notes.remove(&name) else {
                     self.tree
                         .put(&format!("{UNUSED}/{name}.{}", now.as_second() + 1), b"")?;

@@ -85,7 +85,12 @@ fn the_format_stays_readable() {
 fn a_blob_stays_while_any_backup_of_the_objects_may_name_it() {
     let dir = tempfile::tempdir().unwrap();
     let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
-    let of = |letters: &str| BTreeSet::from_iter(letters.bytes().map(|letter| blob(&[letter])));
+    let of = |letters: &str| {
+        letters
+            .bytes()
+            .map(|letter| blob(&[letter]))
+            .collect::<BTreeSet<_>>()
+    };
     "abcd"
         .bytes()
         .for_each(|letter| save(&backups, &blob(&[letter]), &[letter]).unwrap());
@@ -102,16 +107,15 @@ fn a_blob_stays_while_any_backup_of_the_objects_may_name_it() {
             name: "manual".to_owned(),
             ..Backup::default()
         });
-        let objects = Vec::from_iter(scheduled.into_iter().chain(manual));
+        let objects: Vec<_> = scheduled.into_iter().chain(manual).collect();
         backups
             .sweep(&of(used), &objects, SignedDuration::from_secs(20), time(now))
             .unwrap();
         let stored = backups.stored().unwrap();
-        String::from_iter(
-            "abcd"
-                .chars()
-                .filter(|letter| stored.has(&blob(&[*letter as u8]))),
-        )
+        "abcd"
+            .chars()
+            .filter(|letter| stored.has(&blob(&[*letter as u8])))
+            .collect::<String>()
     };
     assert_eq!(left("a", Some(80), true, 100), "abcd");
     assert_eq!(

@@ -43,7 +43,8 @@ impl SelectionPlan {
             let all = strings_at(&tree, "spec.clusterIPs")
                 .into_iter()
                 .filter(|address| *address != "None");
-            Vec::from_iter(all.map(|address| Key::new(ADDRESSES, "", address)))
+            all.map(|address| Key::new(ADDRESSES, "", address))
+                .collect::<Vec<_>>()
         };
         let holder = |view: &View, address: &Key| {
             let tree = open(&view.entry(address)?.object)?;

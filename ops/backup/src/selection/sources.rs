@@ -62,7 +62,7 @@ impl SelectionPlan {
             images,
         };
         let plan = restore_plan::plan(&request, &inventory);
-        let mut chosen = BTreeMap::from_iter(plan.volumes);
+        let mut chosen: BTreeMap<_, _> = plan.volumes.into_iter().collect();
         for claim in &mut self.claims {
             claim.data = chosen.remove(&claim.name);
             claim
@@ -88,18 +88,17 @@ impl SelectionPlan {
             .claims
             .iter()
             .filter_map(|claim| self.states_of(namespace, claim, states));
-        let mut all = BTreeMap::from_iter(all.map(|one| (one.claim.clone(), one)));
+        let mut all: BTreeMap<_, _> = all.map(|one| (one.claim.clone(), one)).collect();
         let pods = if all.len() > 1 {
             claims_of_pods(namespace, states)
         } else {
             Vec::new()
         };
-        let groups = restore_plan::groups(&pods, &Vec::from_iter(all.keys().cloned()));
-        let group_of = BTreeMap::from_iter(
-            groups
-                .iter()
-                .flat_map(|group| group.iter().map(move |name| (name, group))),
-        );
+        let groups = restore_plan::groups(&pods, &all.keys().cloned().collect::<Vec<_>>());
+        let group_of: BTreeMap<_, _> = groups
+            .iter()
+            .flat_map(|group| group.iter().map(move |name| (name, group)))
+            .collect();
         for claim in &mut self.claims {
             let group = group_of.get(&claim.name).into_iter().copied().flatten();
             claim.partners = group.filter(|other| **other != claim.name).cloned().collect();

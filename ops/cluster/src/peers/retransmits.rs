@@ -221,7 +221,7 @@ mod tests {
         stream.write_all(b"x").expect("connected");
         match connections(used) {
             Ok((found, time)) => {
-                assert!(matches!(Vec::from_iter(found.into_values())[..], [(1.., 0)]));
+                assert!(matches!(found.into_values().collect::<Vec<_>>()[..], [(1.., 0)]));
                 assert!(time.is_some());
             }
             Err(error) => {

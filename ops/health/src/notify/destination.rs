@@ -341,7 +341,12 @@ mod tests {
             slice(2, false, true),
             slice(3, true, true),
         ];
-        let ports = |count: usize| Vec::from_iter(serving(&slices[..count], "").iter().map(SocketAddr::port));
+        let ports = |count: usize| {
+            serving(&slices[..count], "")
+                .iter()
+                .map(SocketAddr::port)
+                .collect::<Vec<_>>()
+        };
         assert_eq!([1, 2, 3].map(ports), [vec![], vec![2], vec![3]]);
     }
 

@@ -242,10 +242,13 @@ fn text(message: &Notification) -> String {
                 false => *counted.entry(&symptom.id.name).or_default() += 1,
             }
         }
-        let counted = Vec::from_iter(counted.iter().map(|(name, count)| format!("{count} {name}")));
+        let counted: Vec<_> = counted
+            .iter()
+            .map(|(name, count)| format!("{count} {name}"))
+            .collect();
         lines.extend((!counted.is_empty()).then(|| format!("  also: {}", counted.join(", "))));
         let has_next_step = |alert: &&Alert| alert.cause.as_ref().is_some_and(|cause| cause.has_next_step);
-        let mut steps = Vec::from_iter(symptoms.iter().copied().filter(has_next_step));
+        let mut steps: Vec<_> = symptoms.iter().copied().filter(has_next_step).collect();
         steps.dedup_by_key(|alert| &alert.fix);
         steps.extend(
             new.first()

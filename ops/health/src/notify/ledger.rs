@@ -75,7 +75,7 @@ impl DeliveryLog {
         Self {
             file,
             receiver,
-            unsaved: BTreeMap::from_iter(unsaved),
+            unsaved: unsaved.into_iter().collect(),
         }
     }
 
@@ -92,7 +92,7 @@ impl DeliveryLog {
 
     async fn keep(&self) {
         let file = self.file.clone();
-        let text = json!([self.receiver, Vec::from_iter(&self.unsaved)]).to_string();
+        let text = json!([self.receiver, self.unsaved.iter().collect::<Vec<_>>()]).to_string();
         let writing = tokio::task::spawn_blocking(move || {
             let mut file = std::fs::File::options()
                 .write(true)
@@ -149,7 +149,7 @@ impl DeliveryLog {
         if self.unsaved.is_empty() {
             return;
         }
-        let alerts = json!(Vec::from_iter(self.sent(&view).into_values())).to_string();
+        let alerts = json!(self.sent(&view).into_values().collect::<Vec<_>>()).to_string();
         let revision = stored(&view, NAME).map(|(_, revision)| revision);
         match write(
             client,

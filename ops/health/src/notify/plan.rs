@@ -219,8 +219,8 @@ impl AlertTracker {
                     OF_CLUSTER_MAX
                 };
             if is_known || (has_room && *in_all < OF_NAME_MAX && has_budget(&self.spent, &id.subject)) {
-                *in_group = *in_group + usize::from(!is_known);
-                *in_all = *in_all + usize::from(!is_known);
+                *in_group += usize::from(!is_known);
+                *in_all += usize::from(!is_known);
                 alerts.entry(id.clone()).or_insert(alert);
                 continue;
             }
@@ -235,7 +235,7 @@ impl AlertTracker {
                 .push(alert);
         }
         for (id, all) in others {
-            let subjects = Vec::from_iter(all.iter().map(|alert| alert.id.subject.as_str()));
+            let subjects: Vec<_> = all.iter().map(|alert| alert.id.subject.as_str()).collect();
             let what = format!(
                 "{} more findings have this name: {}",
                 all.len(),
@@ -361,7 +361,12 @@ mod tests {
 
     #[test]
     fn a_namespace_hides_neither_another_one_nor_its_own_later_findings() {
-        let lab = |count: usize| Vec::from_iter((0..count).map(|number| format!("c/lab/{number}"))).join(" ");
+        let lab = |count: usize| {
+            (0..count)
+                .map(|number| format!("c/lab/{number}"))
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         let later = format!("{} c/shop/db", lab(41));
         let got = play(&[&[&*lab(40); 2][..], &[&*later; 70]].concat());
         assert_eq!(got[1].matches('+').count(), OF_NAMESPACE_MAX + 1);
@@ -370,8 +375,8 @@ mod tests {
 
     #[test]
     fn a_namespace_that_keeps_breaking_things_is_heard_less() {
-        let rounds = Vec::from_iter((0..340).map(|round| format!("c/lab/{}", round / 2)));
-        let got = play(&Vec::from_iter(rounds.iter().map(String::as_str))).concat();
+        let rounds: Vec<_> = (0..340).map(|round| format!("c/lab/{}", round / 2)).collect();
+        let got = play(&rounds.iter().map(String::as_str).collect::<Vec<_>>()).concat();
         assert_eq!(got.matches('+').count(), BUDGET.0 + 1);
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn of_manifests(files: &[ManifestStatus]) -> Vec<HealthFinding> {
                 *fix,
             )
         };
-        Vec::from_iter(findings.iter().map(finding))
+        findings.iter().map(finding).collect::<Vec<_>>()
     };
     failing.flat_map(of_file).collect()
 }

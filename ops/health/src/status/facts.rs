@@ -104,7 +104,7 @@ impl ClusterFacts {
     }
 
     fn findings(&self, now: Timestamp) -> Vec<HealthFinding> {
-        let mut found = Vec::from_iter(self.outage());
+        let mut found: Vec<_> = self.outage().into_iter().collect();
         found.extend(self.servers.findings());
         if let Some(original) = &self.copy_of {
             let what = format!(
@@ -117,7 +117,7 @@ impl ClusterFacts {
                 "delete it after the rehearsal; see docs/operate/rehearsal.md",
             ));
         } else if self.is_member() {
-            found.extend(backups::recommendation(&Vec::from_iter(self.reports()), now));
+            found.extend(backups::recommendation(&self.reports().collect::<Vec<_>>(), now));
         }
         if let Some(ApiFacts {
             inspection,

@@ -65,7 +65,7 @@ pub(super) fn arranged(mut findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     for (finding, (root, _)) in findings.into_iter().zip(roots) {
         incidents.entry(root).or_default().push(finding);
     }
-    let mut incidents = Vec::from_iter(incidents.into_values());
+    let mut incidents: Vec<_> = incidents.into_values().collect();
     for incident in &mut incidents {
         incident.sort_by_key(|finding| finding.cause.as_ref().map(|_| rank(finding, &SYMPTOMS)));
     }

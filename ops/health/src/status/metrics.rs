@@ -169,10 +169,9 @@ mod tests {
             out.into_string()
         };
         assert!(page(None).contains("kontiki_health{health=\"unknown\"} 1\n"));
-        let many = Vec::from_iter(
-            (0..5000)
-                .map(|node| HealthFinding::new(FindingName::NodeNotReady, format!("node/\"{node}"), "", "")),
-        );
+        let many: Vec<_> = (0..5000)
+            .map(|node| HealthFinding::new(FindingName::NodeNotReady, format!("node/\"{node}"), "", ""))
+            .collect();
         let text = page(Some(&many));
         assert_eq!(text.matches("\nkontiki_finding{").count(), SUBJECTS_MAX);
         for line in [

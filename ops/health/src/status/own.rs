@@ -245,8 +245,10 @@ impl ServerChecks {
             self.unreadable
                 .recent(Duration::ZERO, CHECK_MAX, || get("/kontiki/v1/unreadable")),
         );
-        let mut findings =
-            Vec::from_iter(ready.unwrap_or_else(|_| Some(server.unchecked("the readiness", late()))));
+        let mut findings: Vec<_> = ready
+            .unwrap_or_else(|_| Some(server.unchecked("the readiness", late())))
+            .into_iter()
+            .collect();
         let mut checked =
             |check, report: Result<Value, String>, evaluate: &dyn Fn(&Value) -> Vec<HealthFinding>| {
                 findings.extend(

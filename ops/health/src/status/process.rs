@@ -102,10 +102,12 @@ pub(super) fn of_components(server: &ServerSelector, view: &View) -> Vec<HealthF
     let panicking = controller_runtime::panics::series()
         .into_iter()
         .filter(|(_, count)| *count >= PANICS_MIN);
-    let mut found = Vec::from_iter(panicking.map(|(component, count)| {
-        let what = format!("the component {component} of {server} has panicked {count} times in a row");
-        server.finding(FindingName::ComponentPanicking, what, &report)
-    }));
+    let mut found: Vec<_> = panicking
+        .map(|(component, count)| {
+            let what = format!("the component {component} of {server} has panicked {count} times in a row");
+            server.finding(FindingName::ComponentPanicking, what, &report)
+        })
+        .collect();
     found.extend(super::served::of_virtual_address(server));
     found.extend(set_aside(&controller_runtime::panics::set_aside(), view));
     found.extend(

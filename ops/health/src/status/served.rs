@@ -304,11 +304,10 @@ mod tests {
             findings,
             ..
         } = merged(results.into_iter());
-        let found = Vec::from_iter(
-            findings
-                .iter()
-                .map(|finding| (finding.subject.as_str(), finding.health)),
-        );
+        let found: Vec<_> = findings
+            .iter()
+            .map(|finding| (finding.subject.as_str(), finding.health))
+            .collect();
         assert_eq!(
             found,
             [

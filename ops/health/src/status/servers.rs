@@ -290,7 +290,7 @@ impl MemberFacts {
         if versions.len() > 1 {
             let what = format!(
                 "the servers run different versions: {}",
-                Vec::from_iter(versions).join(", ")
+                versions.into_iter().collect::<Vec<_>>().join(", ")
             );
             found.push(HealthFinding::new(
                 FindingName::VersionsDiffer,
@@ -492,7 +492,12 @@ mod tests {
         let names = |change: fn(&mut MemberFacts)| {
             let mut servers = servers('a', "");
             change(&mut servers);
-            Vec::from_iter(servers.findings().into_iter().map(|finding| finding.name)).join(" ")
+            servers
+                .findings()
+                .into_iter()
+                .map(|finding| finding.name)
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         assert_eq!(
             names(|all| all.membership.members[1].behind = Some(BEHIND_MAX)),

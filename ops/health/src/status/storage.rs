@@ -44,7 +44,7 @@ impl DataDirChecks {
             self.gauge.measure(disks::DATA, dir),
             self.sync_finding(server, store, dir)
         );
-        let mut found = Vec::from_iter(synced);
+        let mut found: Vec<_> = synced.into_iter().collect();
         let disk = disk
             .map_err(|why| found.push(server.unchecked("the disk", why)))
             .ok();

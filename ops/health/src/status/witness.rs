@@ -56,7 +56,7 @@ impl WitnessHealthChecks for WitnessChecks {
             &json!({"isSound": self.store.is_sound()}),
         ));
         let has_leader = self.store.in_contact(CONTACT_MAX);
-        let disks = Vec::from_iter(disk);
+        let disks: Vec<_> = disk.into_iter().collect();
         let summary = ServerSummary {
             findings,
             has_leader,
@@ -94,7 +94,11 @@ impl WitnessChecks {
         let store = self.store.clone();
         let dir = self.dir.clone();
         let checking = on_thread(move || {
-            let mut found = confirmed(|| Vec::from_iter(storage::damaged_file(&own, &store, &dir)));
+            let mut found = confirmed(|| {
+                storage::damaged_file(&own, &store, &dir)
+                    .into_iter()
+                    .collect::<Vec<_>>()
+            });
             let now = Timestamp::now();
             let listed = certificates::list(dir.parent().unwrap_or(&dir), now).unwrap_or_else(|failure| {
                 found.push(own.unchecked("the certificates", failure.summary()));

@@ -287,7 +287,7 @@ mod tests {
     fn servers_come_first_and_the_leader_is_their_last() {
         let hosts = hosts();
         assert_eq!(
-            Vec::from_iter(hosts.iter().map(UpgradeHost::label)),
+            hosts.iter().map(UpgradeHost::label).collect::<Vec<_>>(),
             ["server c", "server b", "server a", "node w", "node k"]
         );
         assert_eq!(
@@ -304,7 +304,7 @@ mod tests {
         let node = json!({"metadata": {"name": "b"}, "status": status});
         let hosts = list(&json_tree::from_value(members).unwrap(), &[node]);
         assert_eq!(
-            Vec::from_iter(hosts.iter().map(UpgradeHost::label)),
+            hosts.iter().map(UpgradeHost::label).collect::<Vec<_>>(),
             ["server c", "witness 2", "server a", "node b"]
         );
         for (id, is_it) in [(2, true), (4, false)] {

@@ -78,11 +78,10 @@ impl HostLogin {
         match &self.ssh {
             None => command.args(arguments),
             Some((ssh, destination)) => {
-                let quoted = Vec::from_iter(
-                    arguments
-                        .iter()
-                        .map(|word| format!("'{}'", word.replace('\'', r"'\''"))),
-                );
+                let quoted: Vec<_> = arguments
+                    .iter()
+                    .map(|word| format!("'{}'", word.replace('\'', r"'\''")))
+                    .collect();
                 let remote = format!("sh {}", quoted.join(" "));
                 command.args([
                     "-c",

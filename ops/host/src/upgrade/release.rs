@@ -87,7 +87,9 @@ impl KontikiRelease {
         } else {
             format!(".{machine}.rpm")
         };
-        let found = Vec::from_iter(entries(&self.list).filter(|(name, _)| name.ends_with(&end)));
+        let found: Vec<_> = entries(&self.list)
+            .filter(|(name, _)| name.ends_with(&end))
+            .collect();
         let [(name, sum)] = &found[..] else {
             return Err(Failure::new(
                 FailureCode::NotFound,

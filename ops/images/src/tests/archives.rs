@@ -17,11 +17,20 @@ fn outcome(result: Result<(Vec<VerifiedImage>, Vec<String>), Failure>) -> String
             std::io::copy(&mut blob.content.open().unwrap(), &mut bytes).unwrap();
             assert_eq!(digest_of(&bytes), *digest);
         }
-        let omitted = String::from_iter(image.omitted.iter().map(|platform| format!(" -{platform}")));
+        let omitted: String = image
+            .omitted
+            .iter()
+            .map(|platform| format!(" -{platform}"))
+            .collect();
         format!("{} {layers}+{}{omitted}", image.name, image.blobs.len() - layers)
     };
     match result {
-        Ok((images, warnings)) => Vec::from_iter(images.iter().map(shown).chain(warnings)).join("; "),
+        Ok((images, warnings)) => images
+            .iter()
+            .map(shown)
+            .chain(warnings)
+            .collect::<Vec<_>>()
+            .join("; "),
         Err(failure) => format!("exit {}: {}", failure.code(), failure.summary()),
     }
 }
@@ -136,9 +145,12 @@ fn platforms_without_one_index_get_one() {
     let listed = |entries: &[&Value]| {
         sample
             .clone()
-            .listing(&Vec::from_iter(
-                entries.iter().map(|entry| named(entry, "r.io/a:1")),
-            ))
+            .listing(
+                &entries
+                    .iter()
+                    .map(|entry| named(entry, "r.io/a:1"))
+                    .collect::<Vec<_>>(),
+            )
             .tar()
     };
     check(&listed(&[&amd64, &arm64]), "r.io/a:1 2+5");
@@ -300,8 +312,8 @@ fn sizes_and_nesting_are_limited() {
         "exit 2…more than 50000 entries",
     );
 
-    let layers = Vec::from_iter((0..511).map(|number| number.to_string()));
-    let many = Sample::layout(&Vec::from_iter(layers.iter().map(String::as_str)));
+    let layers: Vec<_> = (0..511).map(|number| number.to_string()).collect();
+    let many = Sample::layout(&layers.iter().map(String::as_str).collect::<Vec<_>>());
     compare(&outcome(read(&many.tar(), None)), "exit 2…more than 511 layers");
 
     for (depth, width, expected) in [

@@ -163,7 +163,7 @@ impl ObjectCollector {
         if !self.encrypted.is_empty() {
             settings.insert(
                 "encrypt-resources".to_owned(),
-                Vec::from_iter(self.encrypted.iter().cloned()).join(","),
+                self.encrypted.iter().cloned().collect::<Vec<_>>().join(","),
             );
             self.reseal().step("cannot encrypt the objects")?;
         }

@@ -4,6 +4,8 @@
 //! is found counts. The address ranges are then compared with the addresses of Services and nodes, because a default or a
 //! flag may be wrong and the ranges cannot be changed after the import.
 
+use std::collections::BTreeSet;
+
 use std::collections::BTreeMap;
 
 use command::failure::{Failure, FailureCode};
@@ -267,7 +269,7 @@ fn gates(survey: &SourceSurvey, findings: &mut ImportFindings) -> String {
         .flat_map(|list| list.split(','))
         .map(str::trim);
     let mut enabled = survey.used_gates.clone();
-    for entry in std::collections::BTreeSet::from_iter(entries.filter(|entry| !entry.is_empty())) {
+    for entry in entries.filter(|entry| !entry.is_empty()).collect::<BTreeSet<_>>() {
         let (name, value) = entry.split_once('=').unwrap_or_default();
         match (
             kinds::gates::GATES.iter().find(|gate| gate.name == name.trim()),
@@ -280,5 +282,9 @@ fn gates(survey: &SourceSurvey, findings: &mut ImportFindings) -> String {
     for gate in kinds::gates::GATES {
         enabled.extend(gate.needs.filter(|_| enabled.contains(gate.name)));
     }
-    Vec::from_iter(enabled.iter().map(|name| format!("{name}=true"))).join(",")
+    enabled
+        .iter()
+        .map(|name| format!("{name}=true"))
+        .collect::<Vec<_>>()
+        .join(",")
 }

@@ -151,14 +151,20 @@ mod tests {
         {
             let coverage = BackupCoverage::of(volumes.clone(), &claims, setting);
             assert_eq!(
-                Vec::from_iter(coverage.included.iter().map(directories::claim_uid)),
+                coverage
+                    .included
+                    .iter()
+                    .map(directories::claim_uid)
+                    .collect::<Vec<_>>(),
                 included
             );
             assert_eq!((coverage.excluded, coverage.foreign), (excluded, 1));
         }
         let mistaken = claims.iter().filter(|claim| mistake(claim).is_some());
         assert_eq!(
-            Vec::from_iter(mistaken.map(|claim| str_at(claim, "metadata.uid"))),
+            mistaken
+                .map(|claim| str_at(claim, "metadata.uid"))
+                .collect::<Vec<_>>(),
             ["wrong"]
         );
     }

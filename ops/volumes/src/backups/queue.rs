@@ -49,8 +49,12 @@ impl BackupQueue {
 
     /// Takes the next volume that may begin beside the running ones, which come with their age.
     pub(super) fn pop(&mut self, running: &[(&DueVolume, Duration)]) -> Option<DueVolume> {
-        let all = Vec::from_iter(running.iter().map(|(due, _)| *due));
-        let short = Vec::from_iter(running.iter().filter(|(_, age)| *age < LONG).map(|(due, _)| *due));
+        let all: Vec<_> = running.iter().map(|(due, _)| *due).collect();
+        let short: Vec<_> = running
+            .iter()
+            .filter(|(_, age)| *age < LONG)
+            .map(|(due, _)| *due)
+            .collect();
         // The last places are left to namespaces that have few.
         let may_pass = |due: &DueVolume| {
             let own = all.iter().filter(|one| one.namespace == due.namespace).count();
@@ -103,7 +107,11 @@ mod tests {
     }
 
     fn names(volumes: impl IntoIterator<Item = DueVolume>) -> String {
-        Vec::from_iter(volumes.into_iter().map(|due| due.volume.to_string())).join(" ")
+        volumes
+            .into_iter()
+            .map(|due| due.volume.to_string())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]
@@ -123,8 +131,12 @@ mod tests {
         ] {
             let mut queue = queue(waiting);
             let mut running = Vec::new();
-            while let Some(due) = queue.pop(&Vec::from_iter(running.iter().map(|due| (due, Duration::ZERO))))
-            {
+            while let Some(due) = queue.pop(
+                &running
+                    .iter()
+                    .map(|due| (due, Duration::ZERO))
+                    .collect::<Vec<_>>(),
+            ) {
                 running.push(due);
             }
             assert_eq!(names(running), expected);
@@ -139,7 +151,7 @@ mod tests {
         ] {
             let mut queue = queue(waiting);
             let mut running = Vec::new();
-            while let Some(due) = queue.pop(&Vec::from_iter(running.iter().map(|due| (due, LONG)))) {
+            while let Some(due) = queue.pop(&running.iter().map(|due| (due, LONG)).collect::<Vec<_>>()) {
                 running.push(due);
             }
             assert_eq!(names(running), expected);

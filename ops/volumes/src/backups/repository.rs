@@ -286,7 +286,7 @@ mod tests {
         }
         let old = std::fs::File::open(repository.path().join("unfinished/old")).unwrap();
         old.set_modified(std::time::UNIX_EPOCH).unwrap();
-        let paths = |files: Vec<BackupFile>| Vec::from_iter(files.into_iter().map(|file| file.path));
+        let paths = |files: Vec<BackupFile>| files.into_iter().map(|file| file.path).collect::<Vec<_>>();
         remove_unfinished(&repository.tree).unwrap();
         assert_eq!(
             paths(repository.tree.list(UNFINISHED).unwrap()),

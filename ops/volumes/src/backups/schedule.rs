@@ -350,9 +350,13 @@ impl VolumeBackupScheduler<'_> {
     }
 
     fn begin_due(&mut self) {
-        while let Some(due) = self.queue.pop(&Vec::from_iter(
-            self.running.values().map(|one| (&one.due, one.began.elapsed())),
-        )) {
+        while let Some(due) = self.queue.pop(
+            &self
+                .running
+                .values()
+                .map(|one| (&one.due, one.began.elapsed()))
+                .collect::<Vec<_>>(),
+        ) {
             let state = self.context.state();
             let name = due.volume.clone();
             self.volumes.entry(name.clone()).or_default().is_queued = false;

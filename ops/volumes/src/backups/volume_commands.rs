@@ -295,11 +295,10 @@ async fn append(
     repositories: &[VolumeRepository],
     progress: OnProgress<'_>,
 ) -> Result<VolumeCommandOutcome, Failure> {
-    let caches = Vec::from_iter(
-        repositories
-            .iter()
-            .map(|repository| cache::of(context, repository)),
-    );
+    let caches: Vec<_> = repositories
+        .iter()
+        .map(|repository| cache::of(context, repository))
+        .collect();
     let storage = |(repository, cache): (&VolumeRepository, &Option<Arc<CachedStorage>>)| match cache {
         Some(cache) => cache.clone(),
         None => repository.storage(),
@@ -346,7 +345,7 @@ async fn add_to_description(
 ) {
     let ids = outcome.snapshots.iter().map(|snapshot| snapshot.id.clone());
     let dir = destination.to_owned();
-    let saved = Vec::from_iter(group.iter().map(|one| one.name.clone()).zip(ids));
+    let saved: Vec<_> = group.iter().map(|one| one.name.clone()).zip(ids).collect();
     let is_it = move |backup: &Backup| !backup.scheduled && backup.time == of_objects;
     let amending = move || folder::amend(&dir, is_it, |backup| backup.volumes.extend(saved));
     if let Err(failure) = tokio::task::spawn_blocking(amending)

@@ -234,7 +234,7 @@ impl Dispatcher {
                     .is_none_or(|at| at.elapsed() >= ADMISSION_EVERY)
                 && (*is_dry_run || one.is_cancelled() || admission::has_turn(kind, all))
         };
-        let mut due = Vec::from_iter(all.iter().filter(is_due));
+        let mut due: Vec<_> = all.iter().filter(is_due).collect();
         if due.len() > ADMISSIONS_MAX {
             due.sort_by_key(|one| self.known[&one.id].decided);
             due.truncate(ADMISSIONS_MAX);

@@ -106,11 +106,10 @@ pub(super) async fn delete_pods(
     environment: &dyn OperationEnv,
     deletions: Vec<PodDeletion>,
 ) -> Result<(), Failure> {
-    let requests = Vec::from_iter(
-        deletions
-            .into_iter()
-            .map(|deletion| environment.delete_pod(deletion)),
-    );
+    let requests: Vec<_> = deletions
+        .into_iter()
+        .map(|deletion| environment.delete_pod(deletion))
+        .collect();
     let results: Vec<_> = futures::stream::iter(requests)
         .buffer_unordered(DELETIONS_MAX)
         .collect()

@@ -51,7 +51,10 @@ pub(super) fn claim(name: &str) -> Value {
 /// A pod that has a claim for each letter, and no node. The pod `bare` has no controller.
 pub(super) fn pod(name: &str, claims: &str) -> Value {
     let volume = |claim: char| json!({"persistentVolumeClaim": {"claimName": claim.to_string()}});
-    let owners = Vec::from_iter((name != "bare").then(|| json!({"controller": true})));
+    let owners: Vec<_> = (name != "bare")
+        .then(|| json!({"controller": true}))
+        .into_iter()
+        .collect();
     let metadata = json!({"namespace": SHOP, "name": name, "uid": name, "ownerReferences": owners});
-    json!({"metadata": metadata, "spec": {"volumes": Vec::from_iter(claims.chars().map(volume))}})
+    json!({"metadata": metadata, "spec": {"volumes": claims.chars().map(volume).collect::<Vec<_>>()}})
 }

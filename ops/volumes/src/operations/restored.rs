@@ -73,10 +73,10 @@ impl RestoredClusterMarker {
         old.retain(|one| {
             objects::name(one).starts_with(OPERATION) && objects::revision(one) <= Some(self.revision)
         });
-        let mut writes = Vec::from_iter(
-            old.iter()
-                .map(|record| ConditionalWrite::delete(CONFIG_MAPS, record)),
-        );
+        let mut writes: Vec<_> = old
+            .iter()
+            .map(|record| ConditionalWrite::delete(CONFIG_MAPS, record))
+            .collect();
         let Some(VolumeRestore {
             at,
             named,
@@ -202,12 +202,11 @@ pub(super) fn dead_pods(objects: &dyn ObjectLookup, cluster: ClusterRestore) -> 
         objects,
         cluster: Some(cluster),
     };
-    let absent = Vec::from_iter(
-        nodes
-            .all()
-            .into_iter()
-            .filter(|node| !nodes.has_reported(node.name())),
-    );
+    let absent: Vec<_> = nodes
+        .all()
+        .into_iter()
+        .filter(|node| !nodes.has_reported(node.name()))
+        .collect();
     let is_dead = |pod: &&json_tree::Value| {
         let is_of_daemon = api_objects::tree::list_at(pod, "metadata.ownerReferences")
             .iter()

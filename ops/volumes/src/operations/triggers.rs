@@ -135,15 +135,19 @@ impl OperationTriggers<'_> {
 
     async fn round(&mut self) {
         let now = Instant::now();
-        let mut due = Vec::from_iter(
-            self.watched
-                .iter()
-                .filter(|(_, one)| one.due <= now)
-                .map(|(key, one)| (one.due, key)),
-        );
+        let mut due: Vec<_> = self
+            .watched
+            .iter()
+            .filter(|(_, one)| one.due <= now)
+            .map(|(key, one)| (one.due, key))
+            .collect();
         // Claims come last, so that they delay no recovery.
         due.sort_by_key(|(due, key)| (&*key.resource == CLAIMS, *due));
-        let due = Vec::from_iter(due.into_iter().take(LOOKS_MAX).map(|(_, key)| key.clone()));
+        let due: Vec<_> = due
+            .into_iter()
+            .take(LOOKS_MAX)
+            .map(|(_, key)| key.clone())
+            .collect();
         let mut operations = None;
         for key in due {
             for writes in self.look(&key, &mut operations) {
@@ -173,7 +177,9 @@ impl OperationTriggers<'_> {
                 LOOK_EVERY
             };
         if &*key.resource == VOLUMES {
-            return Vec::from_iter(cleanup::release(&*objects, &key.name));
+            return cleanup::release(&*objects, &key.name)
+                .into_iter()
+                .collect::<Vec<_>>();
         }
         let operations = operations.get_or_insert_with(|| StoredOperation::all(&*objects));
         let (reasons, steps) = if &*key.resource == CLAIMS {

@@ -262,7 +262,7 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
                 .filter(|(object, ..)| object.attribute("node").is_some_and(|node| &**node == "1"));
             prop_assert_eq!(
                 versions(view.by_attribute_in(&resource, Some(&namespace), "node", "1")),
-                Vec::from_iter(of_node.cloned())
+                of_node.cloned().collect::<Vec<_>>()
             );
             for after in [("", "y"), ("a", "y"), ("aa", "")] {
                 let rest = listed

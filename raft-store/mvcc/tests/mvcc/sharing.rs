@@ -1,5 +1,7 @@
 //! Similar objects share their bytes, in memory and in records, and neither a reader nor the hash sees it.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use mvcc::records::{self, StateHasher, StateRestorer};
 use mvcc::wire::MalformedMessage;
@@ -89,13 +91,15 @@ fn object(name: &str, owner: &str, bytes: impl Into<mvcc::ObjectBytes>) -> Store
 fn noise(seed: impl std::fmt::Debug, len: usize) -> String {
     let blocks =
         (0..len.div_ceil(64)).map(|block| format!("{:x}", Sha256::digest(format!("{seed:?} {block}"))));
-    String::from_iter(blocks)[..len].to_owned()
+    blocks.into_iter().collect::<String>()[..len].to_owned()
 }
 
 /// A pod that is created (stage 0), bound (1) or running (2). Its owner decides its spec.
 fn pod(owner: usize, number: usize, stage: usize) -> StoredObject {
     let members = |part: &str, seed: usize, count: usize| {
-        String::from_iter((0..count).map(|at| format!(r#""{part}{at}":"{}","#, noise((part, seed, at), 20))))
+        (0..count)
+            .map(|at| format!(r#""{part}{at}":"{}","#, noise((part, seed, at), 20)))
+            .collect::<String>()
     };
     let name = format!("web-{owner}-{}", noise(number, 5));
     let own = |len| noise((owner, number, len), len);
@@ -322,13 +326,16 @@ fn golden_records_with_edits_are_read() {
     );
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mvcc/golden/edits.hex");
     if std::env::var_os("UPDATE").is_some() && !path.exists() {
-        let records = Vec::from_iter(written(&state).iter().map(|record| hex(record)));
+        let records: Vec<_> = written(&state).iter().map(|record| hex(record)).collect();
         std::fs::write(&path, records.join("\n")).unwrap();
     }
     let golden = std::fs::read_to_string(path).unwrap();
     let read = restored(
         &state,
-        &Vec::from_iter(golden.split("\n\n").map(|record| unhex(record).into())),
+        &golden
+            .split("\n\n")
+            .map(|record| unhex(record).into())
+            .collect::<Vec<_>>(),
     )
     .unwrap();
     assert_same(&read, &state);
@@ -357,14 +364,16 @@ fn the_hash_covers_every_field() {
         .map(|change| (change, 2, 1))
         .into_iter()
         .chain([(changes[0], 3, 1), (changes[0], 2, 2)]);
-    let hashes = std::collections::BTreeSet::from_iter(versions.map(|(change, revision, created)| {
-        let mut object = object("a", "o", "{}");
-        change(&mut object);
-        let entry = Entry::new(object, Revision(revision), Revision(created));
-        StoreState::restored(FEATURE_LEVEL_MAX, Revision(3), Revision(3), [entry.into()], [])
-            .hash()
-            .to_bytes()
-    }));
+    let hashes: BTreeSet<_> = versions
+        .map(|(change, revision, created)| {
+            let mut object = object("a", "o", "{}");
+            change(&mut object);
+            let entry = Entry::new(object, Revision(revision), Revision(created));
+            StoreState::restored(FEATURE_LEVEL_MAX, Revision(3), Revision(3), [entry.into()], [])
+                .hash()
+                .to_bytes()
+        })
+        .collect();
     assert_eq!(hashes.len(), 17);
 }
 

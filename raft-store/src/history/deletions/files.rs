@@ -159,7 +159,13 @@ impl KeptDeletions {
 
     /// Reads all blocks, the one with the newest change first.
     pub(in crate::history) fn all(&self) -> impl Iterator<Item = io::Result<Vec<HistoryRecord>>> {
-        let mut blocks = Vec::from_iter(self.table.blocks.0.values().flat_map(|share| &share.items));
+        let mut blocks: Vec<_> = self
+            .table
+            .blocks
+            .0
+            .values()
+            .flat_map(|share| &share.items)
+            .collect();
         blocks.sort_unstable_by_key(|block| block.last);
         blocks.into_iter().rev().map(|block| self.read(block))
     }
@@ -296,17 +302,17 @@ impl DeletionsDraft {
 
     /// Copies the blocks into a new data file if the present one has others too.
     fn reclaim(&mut self) -> io::Result<()> {
-        let blocks = Vec::from_iter(
-            self.table
-                .blocks
-                .0
-                .values_mut()
-                .flat_map(|share| &mut share.items),
-        );
+        let blocks: Vec<_> = self
+            .table
+            .blocks
+            .0
+            .values_mut()
+            .flat_map(|share| &mut share.items)
+            .collect();
         if blocks.iter().map(|block| u64::from(block.length)).sum::<u64>() == self.table.length {
             return Ok(());
         }
-        self.table.number = self.table.number + 1;
+        self.table.number += 1;
         self.table.length = 0;
         let mut data = create(&data_path(&self.folder, self.table.number))?;
         for block in blocks {

@@ -87,7 +87,7 @@ impl DeletionTable {
             .map(|mark| mark.revision)
             .max();
         let emptied = shares.filter(|share| share.items.is_empty());
-        let mut losses = Vec::from_iter(emptied.filter_map(|share| Some(share.lost?.revision)));
+        let mut losses: Vec<_> = emptied.filter_map(|share| Some(share.lost?.revision)).collect();
         losses.sort_unstable();
         let surplus = losses.into_iter().rev().nth(LOSSES_MAX);
         let from = self.from.max(aged.max(surplus).unwrap_or_default());

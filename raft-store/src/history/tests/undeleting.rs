@@ -1,5 +1,7 @@
 //! The deletions that outlast their generations, against the model that keeps every state.
 
+use std::collections::BTreeSet;
+
 use mvcc::{ChangeKind, Entry, StoredObject};
 
 use super::*;
@@ -171,7 +173,9 @@ fn a_burst_that_the_disk_is_too_slow_for_keeps_the_deletions_of_others() {
     rig.commit(vec![delete("secrets", "bob", "c")]);
     // The objects share their bytes, and the disk gets only the last few.
     let large = object("", &"x".repeat(1 << 20));
-    let keys = Vec::from_iter((0..300).map(|number| Key::new("configmaps", "eve", number.to_string())));
+    let keys: Vec<_> = (0..300)
+        .map(|number| Key::new("configmaps", "eve", number.to_string()))
+        .collect();
     for key in &keys {
         rig.commit(vec![WriteOperation::Put(StoredObject {
             key: key.clone(),
@@ -245,7 +249,7 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
             let namespace = NAMESPACES[pick(3)];
             let count = 1 + pick(3);
             let names = (0..count).map(|_| Key::new(RESOURCES[pick(2)], namespace, pick(4).to_string()));
-            let keys = std::collections::BTreeSet::from_iter(names);
+            let keys: BTreeSet<_> = names.into_iter().collect();
             let before = rig.machine.state().revision();
             let mut operations = Vec::new();
             for key in keys {

@@ -496,8 +496,9 @@ async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_por
     };
     // They wait in the backlog, so the loop gets too many at once. On a busy machine, the handshakes of connections that arrive
     // one by one would time out before there are enough.
-    let silent =
-        Vec::from_iter((0..300).map(|_| std::net::TcpStream::connect(&address).expect("the port is open")));
+    let silent: Vec<_> = (0..300)
+        .map(|_| std::net::TcpStream::connect(&address).expect("the port is open"))
+        .collect();
     let first = tokio::time::timeout(Duration::from_secs(60), attempt())
         .await
         .expect("the loop panics");

@@ -141,7 +141,9 @@ fn a_queue_wakes_each_task_that_can_continue() {
 fn a_watch_wakes_each_receiver_for_a_change_and_for_its_end() {
     for count in 1..4 {
         let (sender, receiver) = watch::LatestChannel::channel(0);
-        let mut receivers = Vec::from_iter((0..count).map(|_| (Arc::<Task>::default(), receiver.clone())));
+        let mut receivers: Vec<_> = (0..count)
+            .map(|_| (Arc::<Task>::default(), receiver.clone()))
+            .collect();
         let mut check = |event: Box<dyn FnOnce()>| {
             for (task, receiver) in &mut receivers {
                 drop(receiver.borrow_and_update());

@@ -31,20 +31,24 @@ impl VolumeSession<'_> {
         into: Option<&str>,
     ) -> Result<OperationResults, Failure> {
         let namespace = request.namespace.as_str();
-        let claims =
-            Vec::from_iter(claims.iter().cloned().map(
-                |claim| match into.filter(|_| claim.volume.is_some()) {
-                    Some(name) => RestoredClaim {
-                        name: name.to_owned(),
-                        partners: Vec::new(),
-                        data: None,
-                        ..claim
-                    },
-                    None => claim,
+        let claims: Vec<_> = claims
+            .iter()
+            .cloned()
+            .map(|claim| match into.filter(|_| claim.volume.is_some()) {
+                Some(name) => RestoredClaim {
+                    name: name.to_owned(),
+                    partners: Vec::new(),
+                    data: None,
+                    ..claim
                 },
-            ));
+                None => claim,
+            })
+            .collect();
         let (built_in, foreign): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| claim.volume.is_some());
-        let mut notes = Vec::from_iter(built_in.iter().filter_map(|claim| note(namespace, claim)));
+        let mut notes: Vec<_> = built_in
+            .iter()
+            .filter_map(|claim| note(namespace, claim))
+            .collect();
         let records = self.records(&request, &built_in).await?;
         let mut new = None;
         match into.zip(built_in.first()) {
@@ -78,10 +82,10 @@ impl VolumeSession<'_> {
         claims: &[&RestoredClaim],
     ) -> Result<Vec<OperationRecord>, Failure> {
         let open = claims.iter().filter(|claim| needs_operation(claim));
-        let by_name = BTreeMap::from_iter(open.map(|claim| (claim.name.clone(), claim)));
+        let by_name: BTreeMap<_, _> = open.map(|claim| (claim.name.clone(), claim)).collect();
         let group = |claim: &&&RestoredClaim| [std::slice::from_ref(&claim.name), &claim.partners].concat();
         let names = by_name.keys().cloned().collect();
-        let earlier = Vec::from_iter(by_name.values().map(group));
+        let earlier: Vec<_> = by_name.values().map(group).collect();
         let mut records = self
             .grouped(request, [(request.namespace.clone(), names)].into(), &earlier)
             .await?;

@@ -190,11 +190,11 @@ fn item(numbers: &mut SplitMix64, bytes: usize) -> (Tree, String) {
             )
         }
         4 => (
-            json!({"type": "string", "enum": Vec::from_iter((0..=bytes / 8).map(|number| number.to_string()))}),
+            json!({"type": "string", "enum": (0..=bytes / 8).map(|number| number.to_string()).collect::<Vec<_>>()}),
             "\"\"".to_owned(),
         ),
         5 => {
-            let required = Vec::from_iter((0..=bytes / 8).map(|number| number.to_string()));
+            let required: Vec<_> = (0..=bytes / 8).map(|number| number.to_string()).collect();
             (json!({"type": "object", "required": required}), empty)
         }
         6 => {

@@ -177,7 +177,7 @@ fn managers(base: &Tree, numbers: &mut SplitMix64) -> String {
     };
     format!(
         r#"{{"metadata":{{"managedFields":[{}]}}}}"#,
-        Vec::from_iter((0..count).map(entry)).join(",")
+        (0..count).map(entry).collect::<Vec<_>>().join(",")
     )
 }
 

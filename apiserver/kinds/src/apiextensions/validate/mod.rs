@@ -98,7 +98,7 @@ fn stored_versions(obj: &Value) -> FieldErrors {
     }
     let versions = list_at(obj, "spec.versions");
     let by_name = by_text(versions, "name");
-    let listed = BTreeSet::from_iter(&stored);
+    let listed: BTreeSet<_> = stored.iter().collect();
     let mut errors = FieldErrors::new();
     for version in versions {
         let name = str_at(version, "name");

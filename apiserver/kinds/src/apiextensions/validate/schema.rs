@@ -368,7 +368,7 @@ fn nullable_items(schema: &Value, path: &FieldPath) -> FieldErrors {
     } else {
         Vec::new()
     };
-    let required = BTreeSet::from_iter(strings_at(items, "required"));
+    let required: BTreeSet<_> = strings_at(items, "required").into_iter().collect();
     for key in keys {
         let Some(property) = items.get("properties").and_then(|all| all.get(key)) else {
             continue;

@@ -547,11 +547,10 @@ mod tests {
         let seconds_of = |seconds| {
             let mut pod = json!({"spec": {}});
             default_tolerations(&mut pod, seconds);
-            Vec::from_iter(
-                list_at(&pod, "spec.tolerations")
-                    .iter()
-                    .map(|one| int_at(one, "tolerationSeconds")),
-            )
+            list_at(&pod, "spec.tolerations")
+                .iter()
+                .map(|one| int_at(one, "tolerationSeconds"))
+                .collect::<Vec<_>>()
         };
         assert_eq!(
             seconds_of(TolerationSeconds {

@@ -127,7 +127,7 @@ mod tests {
         let digest = format!("@sha256:{}", "a".repeat(32));
         let parts = ["", "a", "/", ":", ":5000", ":latest", "b.io", &digest];
         for number in 0..8usize.pow(4) {
-            let image = String::from_iter((0..4).map(|at| parts[(number >> (3 * at)) & 7]));
+            let image: String = (0..4).map(|at| parts[(number >> (3 * at)) & 7]).collect();
             assert_eq!(
                 pull_policy(&image) == "Always",
                 tag(&image) == Some("latest"),

@@ -264,7 +264,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
 
 /// Keeps the node ports of ports with the same name, unless another port uses the number now.
 fn keep_node_ports(new: &mut Value, old: &Value) {
-    let after = BTreeSet::from_iter(node_ports(new));
+    let after: BTreeSet<_> = node_ports(new).into_iter().collect();
     let used: BTreeSet<i64> = node_ports(old)
         .into_iter()
         .filter(|port| after.contains(port))
@@ -612,7 +612,7 @@ fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Allocat
     if !is_node_port_type(new) {
         return Ok(Vec::new());
     }
-    let mut held = BTreeSet::from_iter(node_ports(old));
+    let mut held: BTreeSet<_> = node_ports(old).into_iter().collect();
     let allocates = allocates_node_ports(new);
     let mut seen = BTreeSet::new();
     let mut needs: Vec<PortNeed> = Vec::new();

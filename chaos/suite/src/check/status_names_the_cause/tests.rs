@@ -82,7 +82,7 @@ fn found(history: &[HistoryEntry]) -> String {
         .into_iter()
         .map(|violation| violation.text)
         .collect();
-    Vec::from_iter(texts).join("\n")
+    texts.into_iter().collect::<Vec<_>>().join("\n")
 }
 
 #[test]

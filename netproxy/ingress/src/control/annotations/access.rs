@@ -285,7 +285,7 @@ pub fn backend_tls(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>)
     BackendTls {
         name: name.clone().filter(|_| sends_name).unwrap_or_default(),
         authorities,
-        alternatives: Vec::from_iter(name),
+        alternatives: name.into_iter().collect(),
         pair,
     }
 }

@@ -273,11 +273,11 @@ fn the_data_comes_from_the_volume_that_the_claim_had_then() {
     ];
     for now in [&then[..], &[node("")], &[namespace("1"), claim("b", "pvc-b")]] {
         let plan = plan(&shop(true), &then, now).expect("a plan");
-        let claims = Vec::from_iter(
-            plan.claims
-                .iter()
-                .map(|claim| (&*claim.name, claim.volume.as_deref())),
-        );
+        let claims: Vec<_> = plan
+            .claims
+            .iter()
+            .map(|claim| (&*claim.name, claim.volume.as_deref()))
+            .collect();
         assert_eq!(
             (claims, plan.warnings),
             (vec![("data", Some("pvc-a"))], Vec::new())
@@ -494,7 +494,7 @@ fn sources(volumes: &str, changes: &str) -> String {
             .take_while(char::is_ascii_alphabetic)
             .collect::<String>()
     };
-    Vec::from_iter(plan.claims.iter().map(word)).join(" ") + &"!".repeat(plan.warnings.len())
+    plan.claims.iter().map(word).collect::<Vec<_>>().join(" ") + &"!".repeat(plan.warnings.len())
 }
 
 #[test]
@@ -614,7 +614,13 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
                 }
                 WriteOperation::Delete(_) => None,
             });
-        let digests = written.map(|record| Vec::from_iter(record.kept().map(|(digest, _)| digest)).join(" "));
+        let digests = written.map(|record| {
+            record
+                .kept()
+                .map(|(digest, _)| digest)
+                .collect::<Vec<_>>()
+                .join(" ")
+        });
         let said = plan.warnings.concat();
         assert_eq!(digests.as_deref(), expected, "{case}");
         assert!(

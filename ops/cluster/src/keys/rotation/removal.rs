@@ -234,7 +234,7 @@ impl ServerKeys {
             .skip(1)
             .map(|id| (id, Vec::new()))
             .collect();
-        let ids = Vec::from_iter(needs.keys().cloned());
+        let ids: Vec<_> = needs.keys().cloned().collect();
         let address = self.store.own_member().map(|own| own.address);
         let server = format!("server {}", address.unwrap_or_default());
         if !ids.is_empty() {

@@ -249,7 +249,7 @@ impl RotationRecord {
         now: Timestamp,
     ) -> BTreeMap<String, Option<String>> {
         let new = lineage.signing.name();
-        let former = Vec::from_iter(lineage.former().iter().map(KeyGeneration::name));
+        let former: Vec<_> = lineage.former().iter().map(KeyGeneration::name).collect();
         let entry = |noted: &TimedCredentialUse| {
             let name: String = URL_SAFE_NO_PAD
                 .encode(&noted.sighting.client)
@@ -440,12 +440,11 @@ mod tests {
             record.data.remove(&name);
             record.data.extend(text.map(|text| (name, text)));
         }
-        Vec::from_iter(
-            record
-                .clients(RotationSubject::Authority)
-                .into_iter()
-                .map(|known| known.client),
-        )
+        record
+            .clients(RotationSubject::Authority)
+            .into_iter()
+            .map(|known| known.client)
+            .collect()
     }
 
     #[test]
@@ -460,7 +459,11 @@ mod tests {
         assert_eq!(see(&[("a", "new", 2)], 9), ["b"]);
         let many: Vec<String> = (0..2 * CLIENTS_MAX).map(|number| number.to_string()).collect();
         assert_eq!(
-            see(&Vec::from_iter(many.iter().map(|name| (&**name, "old", 3))), 9).len(),
+            see(
+                &many.iter().map(|name| (&**name, "old", 3)).collect::<Vec<_>>(),
+                9
+            )
+            .len(),
             CLIENTS_MAX
         );
         assert!(see(&[], 3600).is_empty());

@@ -286,12 +286,12 @@ impl SigningRotator {
         if lineage.phase() != RotationPhase::Switched {
             return Ok(Vec::new());
         }
-        let confirmations = Vec::from_iter(
-            self.store
-                .servers()
-                .iter()
-                .filter_map(|member| record.confirmation(member.id)),
-        );
+        let confirmations: Vec<_> = self
+            .store
+            .servers()
+            .iter()
+            .filter_map(|member| record.confirmation(member.id))
+            .collect();
         let facts = RotationFacts {
             lineage,
             tokens_since: confirmations
@@ -388,11 +388,11 @@ async fn pause(
 }
 
 fn named(subject: RotationSubject, all: &[RotationDependent]) -> String {
-    let mut lines = Vec::from_iter(
-        all.iter()
-            .take(NAMED_MAX)
-            .map(|one| format!("{}: {}", one.name, one.why)),
-    );
+    let mut lines: Vec<_> = all
+        .iter()
+        .take(NAMED_MAX)
+        .map(|one| format!("{}: {}", one.name, one.why))
+        .collect();
     if all.len() > NAMED_MAX {
         lines.push(format!(
             "and {} more, see: {} --status",

@@ -93,7 +93,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => place.insert(pods::reasons(sources, namespace).await?),
         };
-        let own = Vec::from_iter(all.iter().filter(|pod| candidate.owns(&pod.metadata)));
+        let own: Vec<_> = all.iter().filter(|pod| candidate.owns(&pod.metadata)).collect();
         // The lost node is reported in any case, and should be so together with what it has taken down.
         if is_due || own.iter().any(|pod| pod.has_lost_node) {
             findings.push(candidate.finding(sources, since, &own).await?);

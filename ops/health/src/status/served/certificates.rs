@@ -68,7 +68,7 @@ impl RenewedBy {
 pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -> Vec<HealthFinding> {
     let mut contents = BTreeMap::new();
     let mut findings = Vec::new();
-    let keys = BTreeSet::from_iter(uses.iter().map(|used| &used.secret));
+    let keys: BTreeSet<_> = uses.iter().map(|used| &used.secret).collect();
     for key in keys.into_iter().take(SECRETS_MAX) {
         contents.insert(key, read(sources, key).await);
     }

@@ -55,11 +55,10 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     let definitions = sources
         .list(&DEFINITIONS, "", "", Some::<CustomResourceDefinition>)
         .await?;
-    let checks = Vec::from_iter(
-        definitions
-            .iter()
-            .map(|definition| of_definition(sources, definition)),
-    );
+    let checks: Vec<_> = definitions
+        .iter()
+        .map(|definition| of_definition(sources, definition))
+        .collect();
     let found: Vec<Option<HealthFinding>> = futures::stream::iter(checks)
         .buffered(LISTS_MAX)
         .try_collect()

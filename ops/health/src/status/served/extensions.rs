@@ -142,7 +142,7 @@ pub(super) async fn check_namespaces(sources: &CheckSources) -> Result<CheckOutp
             let obstacles = items(&status["conditions"])
                 .iter()
                 .filter(|condition| condition["status"] == "True");
-            let why = match Vec::from_iter(obstacles.filter_map(said)).join("; ") {
+            let why = match obstacles.filter_map(said).collect::<Vec<_>>().join("; ") {
                 why if !why.is_empty() => why,
                 _ if !metadata.finalizers.is_empty() => {
                     format!("it has the finalizers {}", metadata.finalizers.join(", "))

@@ -25,7 +25,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     let ready = nodes
         .iter()
         .filter(|node| condition(&node.status, "Ready")["status"] == "True");
-    let ready = BTreeSet::from_iter(ready.map(|node| node.metadata.name.as_str()));
+    let ready: BTreeSet<_> = ready.map(|node| node.metadata.name.as_str()).collect();
     let finding = |PushedImageRecord { image, backup, .. }| {
         let PushedImage {
             namespace,
@@ -50,14 +50,21 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             .iter()
             .map(|node| &node.metadata.name)
             .filter(|name| !ready.contains(name.as_str()));
-        let own = Vec::from_iter(keepers.iter().filter(|node| !ready.contains(node.as_str())));
+        let own: Vec<_> = keepers
+            .iter()
+            .filter(|node| !ready.contains(node.as_str()))
+            .collect();
         let needs = if own.is_empty() {
             away.take(1).collect()
         } else {
             own
         };
         let needs = needs.into_iter().map(|node| format!("node/{node}")).collect();
-        let found = match Vec::from_iter(keepers.iter().filter(|node| ready.contains(node.as_str())))[..] {
+        let found = match keepers
+            .iter()
+            .filter(|node| ready.contains(node.as_str()))
+            .collect::<Vec<_>>()[..]
+        {
             [] => {
                 let last = named(keepers.iter().cloned())
                     .map(|nodes| format!("; it was on {nodes}"))

@@ -28,7 +28,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     let services = sources.services().await?;
     let compiled = ingress::compiled(&controller_runtime::Client::new(sources.client.clone())).await;
     let compiled = compiled.map_err(|error| CheckError::of("the rules of Ingresses", &error))?;
-    let served = BTreeSet::from_iter(compiled.iter().map(|compiled| compiled.ingress.clone()));
+    let served: BTreeSet<_> = compiled.iter().map(|compiled| compiled.ingress.clone()).collect();
     let has_proxy = services.contains_key(&ObjectKey::new(INGRESS_NAMESPACE, "ingress"));
     let mut findings = of_protection(&compiled);
     let mut uses = Vec::new();
@@ -117,7 +117,9 @@ fn of_backends(
     let backends = paths
         .map(|path| &path["backend"])
         .chain([&spec["defaultBackend"]]);
-    let names = BTreeSet::from_iter(backends.filter_map(|backend| backend["service"]["name"].as_str()));
+    let names: BTreeSet<_> = backends
+        .filter_map(|backend| backend["service"]["name"].as_str())
+        .collect();
     let missing = names
         .into_iter()
         .filter(|name| !services.contains_key(&ObjectKey::new(&metadata.namespace, *name)));

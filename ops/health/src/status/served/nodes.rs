@@ -303,7 +303,11 @@ mod tests {
             findings.iter().all(|finding| !finding.fix.contains("evil")),
             "{findings:?}"
         );
-        Vec::from_iter(findings.iter().map(|finding| finding.name.as_str())).join(" ")
+        findings
+            .iter()
+            .map(|finding| finding.name.as_str())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]

@@ -200,7 +200,7 @@ pub(super) fn listing(
 /// A message of a node or a user, as one short line.
 pub(super) fn quoted(message: &str) -> String {
     let mut chars = message.trim().chars();
-    let line = command::terminal::line(&String::from_iter(chars.by_ref().take(QUOTED_CHARS_MAX)));
+    let line = command::terminal::line(&chars.by_ref().take(QUOTED_CHARS_MAX).collect::<String>());
     if chars.next().is_some() {
         line + "…"
     } else {

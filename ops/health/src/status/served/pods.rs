@@ -150,12 +150,11 @@ pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput,
 pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<Vec<UnreadyPod>, CheckError> {
     let nodes = sources.nodes().await?;
     let mut all = Vec::new();
-    let away = BTreeSet::from_iter(
-        nodes
-            .iter()
-            .filter(|node| !is_ready(node))
-            .map(|node| &node.metadata.name),
-    );
+    let away: BTreeSet<_> = nodes
+        .iter()
+        .filter(|node| !is_ready(node))
+        .map(|node| &node.metadata.name)
+        .collect();
     for pod in sources
         .list(
             &PODS,
@@ -374,11 +373,10 @@ fn failure(status: &Value) -> Option<FailingContainer<'_>> {
 
 fn unscheduled(pod: &Pod) -> PendingCause {
     let about = FindingObject::new("pod", &pod.metadata);
-    let gates = Vec::from_iter(
-        items(&pod.spec.scheduling_gates)
-            .iter()
-            .map(|gate| text(&gate["name"])),
-    );
+    let gates: Vec<_> = items(&pod.spec.scheduling_gates)
+        .iter()
+        .map(|gate| text(&gate["name"]))
+        .collect();
     if !gates.is_empty() {
         let reason = format!("it has the scheduling gates {}", gates.join(", "));
         let fix = format!(

@@ -107,7 +107,7 @@ mod tests {
             let down = HealthFinding::new(FindingName::WorkloadDown, "deployment/shop/web", "", "");
             let all = vec![
                 HealthFinding {
-                    needs: Vec::from_iter(need),
+                    needs: need.into_iter().collect(),
                     ..down
                 },
                 finding(&nodes[0]).expect("it is short"),

@@ -45,8 +45,8 @@ pub(super) async fn check(sources: &CheckSources, probes: &AgentProbes) -> Resul
             && has_lasted(node.metadata.creation_timestamp, GRACE, now)
             && renewal.is_some_and(|renewal| now.duration_since(renewal.stored) < SILENCE_MAX)
     };
-    let nodes = Vec::from_iter(sources.nodes().await?.iter().filter(is_expected));
-    let names = BTreeSet::from_iter(nodes.iter().map(|node| node.metadata.name.as_str()));
+    let nodes: Vec<_> = sources.nodes().await?.iter().filter(is_expected).collect();
+    let names: BTreeSet<_> = nodes.iter().map(|node| node.metadata.name.as_str()).collect();
     let due = due(&mut probes.results(), &names, Instant::now());
     let failures = join_all(due.iter().map(|name| failure(&sources.client, name))).await;
     let mut results = probes.results();
@@ -87,7 +87,7 @@ impl AgentProbes {
 /// Forgets old results, and selects the nodes whose results are the oldest.
 fn due(results: &mut AgentProbeResults, names: &BTreeSet<&str>, now: Instant) -> Vec<String> {
     results.retain(|name, (at, _)| names.contains(name.as_str()) && now.duration_since(*at) < KEPT_FOR);
-    let mut oldest = Vec::from_iter(names.iter().map(|name| (results.get(*name), *name)));
+    let mut oldest: Vec<_> = names.iter().map(|name| (results.get(*name), *name)).collect();
     oldest.sort_by_key(|(result, _)| result.map(|(at, _)| *at));
     let (failed, mut others): (Vec<_>, Vec<_>) = oldest
         .into_iter()
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn each_status_asks_few_nodes_and_all_get_their_turn() {
-        let all = Vec::from_iter((0..500).map(|number| format!("n{number:04}")));
+        let all: Vec<_> = (0..500).map(|number| format!("n{number:04}")).collect();
         let names = all.iter().map(String::as_str).collect();
         let mut results = AgentProbeResults::new();
         let now = Instant::now();

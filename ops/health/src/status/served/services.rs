@@ -66,11 +66,10 @@ fn of_endpoints(service: &UntypedObject, backends: EndpointSummary, now: Timesta
         .filter(|labels| !labels.is_empty())?;
     let about = FindingObject::new("service", &service.metadata);
     is_deserted(service, backends, now).then(|| {
-        let labels = Vec::from_iter(
-            selector
-                .iter()
-                .map(|(name, value)| format!("{name}={}", text(value))),
-        );
+        let labels: Vec<_> = selector
+            .iter()
+            .map(|(name, value)| format!("{name}={}", text(value)))
+            .collect();
         let state = format!(
             "has no endpoints: its selector {} matches no ready pod",
             quoted(&labels.join(","))

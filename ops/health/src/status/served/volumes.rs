@@ -99,7 +99,7 @@ impl<'a> VolumeFacts<'a> {
 
     fn findings(&self, has_schedule: bool, now: Timestamp) -> Vec<HealthFinding> {
         // A node can give itself the label of another. The last one counts: that with this name, or else a Ready one.
-        let mut nodes = Vec::from_iter(self.nodes);
+        let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_key(|node| (hostname(node) == node.metadata.name, is_ready(node)));
         let hosts: NodesByHostname<'_> = nodes.into_iter().map(|node| (hostname(node), node)).collect();
         let (own, foreign): (Vec<&Value>, Vec<&Value>) = self
@@ -111,11 +111,10 @@ impl<'a> VolumeFacts<'a> {
                 .get(directories::hostname(volume))
                 .is_some_and(|node| is_ready(node))
         });
-        let survivors = BTreeSet::from_iter(
-            served
-                .iter()
-                .filter_map(|volume| Some(self.operator(volume)?["uid"].as_str())),
-        );
+        let survivors: BTreeSet<_> = served
+            .iter()
+            .filter_map(|volume| Some(self.operator(volume)?["uid"].as_str()))
+            .collect();
         let operator = |volume: &Value| {
             self.operator(volume)
                 .filter(|owner| survivors.contains(&owner["uid"].as_str()))
@@ -140,12 +139,12 @@ impl<'a> VolumeFacts<'a> {
             annotation(volume, USED).is_some()
                 && claim.is_some_and(|claim| !volume_backups::is_ephemeral(claim))
         };
-        let times = Vec::from_iter(
-            self.bound
-                .iter()
-                .filter(is_lasting)
-                .map(|volume| Some(VolumeBackupStatus::of(volume).last?.time)),
-        );
+        let times: Vec<_> = self
+            .bound
+            .iter()
+            .filter(is_lasting)
+            .map(|volume| Some(VolumeBackupStatus::of(volume).last?.time))
+            .collect();
         let without = times.iter().filter(|time| time.is_none()).count();
         (!times.is_empty()).then(|| VolumeBackupCoverage {
             oldest: times.into_iter().flatten().min(),
@@ -488,7 +487,10 @@ fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Optio
             word(str_at(&owner, "name"))
         ))
     }));
-    let others = Vec::from_iter(volumes.iter().filter(|volume| operator(volume).is_none()));
+    let others: Vec<_> = volumes
+        .iter()
+        .filter(|volume| operator(volume).is_none())
+        .collect();
     let usual = match others
         .iter()
         .any(|volume| VolumeBackupStatus::of(volume).last.is_some())

@@ -35,7 +35,9 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             .filter_map(|uid| refusal(uid))
             .map(|warning| &warning.involved_object);
         let refused = refused.filter(|object| object.kind == resource.kind);
-        let keys = Vec::from_iter(refused.map(|object| ObjectKey::new(&object.namespace, &object.name)));
+        let keys: Vec<_> = refused
+            .map(|object| ObjectKey::new(&object.namespace, &object.name))
+            .collect();
         let mut workloads = Vec::new();
         if keys.len() > SINGLE_READS_MAX {
             let keep = |workload: UntypedObject| refusal(&workload.metadata.uid).map(|_| workload);

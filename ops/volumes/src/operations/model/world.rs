@@ -290,14 +290,13 @@ impl OperationModel {
         };
         let uid = objects::uid(&pod).to_owned();
         let node = str_at(&pod, "spec.nodeName").to_owned();
-        let volumes = Vec::from_iter(
-            claims_of(&pod)
-                .iter()
-                .map(|claim| self.volume(&format!("pvc-{claim}"))),
-        );
+        let volumes: Vec<_> = claims_of(&pod)
+            .iter()
+            .map(|claim| self.volume(&format!("pvc-{claim}")))
+            .collect();
         let is_free =
             self.bug == Some(OperationBug::IgnoredLock) || volumes.iter().all(|(_, is_locked)| !is_locked);
-        let named = Vec::from_iter(volumes.into_iter().map(|(held, _)| held));
+        let named: Vec<_> = volumes.into_iter().map(|(held, _)| held).collect();
         if self.kind == OperationKind::Recover && node == "m" {
             return;
         }
@@ -339,12 +338,12 @@ impl OperationModel {
             if std::mem::replace(before, held.clone()) != *held && self.kind != OperationKind::Move {
                 *count = BACKED_UP;
             }
-            let used = BTreeSet::from_iter(
-                self.running
-                    .values()
-                    .flatten()
-                    .filter(|other| other.1.volume == held.1.volume),
-            );
+            let used: BTreeSet<_> = self
+                .running
+                .values()
+                .flatten()
+                .filter(|other| other.1.volume == held.1.volume)
+                .collect();
             self.violations
                 .extend((used.len() > 1).then_some(OperationViolation::TwoWriters));
             self.violations.extend(match self.copies.get(held) {

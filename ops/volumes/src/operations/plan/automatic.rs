@@ -132,11 +132,10 @@ fn recover_group(
     (node, namespace, group): (&str, &str, &[String]),
     operations: &[StoredOperation],
 ) -> ClaimAction {
-    let all = Vec::from_iter(
-        group
-            .iter()
-            .filter_map(|claim| Some((claim, volumes::bound(objects, namespace, claim)?))),
-    );
+    let all: Vec<_> = group
+        .iter()
+        .filter_map(|claim| Some((claim, volumes::bound(objects, namespace, claim)?)))
+        .collect();
     let opts_in = |volume: &Value| {
         volumes::class(objects, volume)
             .as_ref()

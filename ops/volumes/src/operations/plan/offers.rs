@@ -97,7 +97,7 @@ pub(crate) fn destinations(
     }
     let last =
         |claim| VolumeBackupStatus::of(&objects.get(VOLUMES, "", &source(objects, record, claim))?).last;
-    let mut all = Vec::from_iter(scheduled);
+    let mut all: Vec<_> = scheduled.into_iter().collect();
     for destination in record
         .claims
         .iter()
@@ -166,7 +166,7 @@ pub(crate) fn choose(
             copy: None,
             partners: Vec::new(),
         };
-        states.backups = Some(Vec::from_iter(offered.map(backup)));
+        states.backups = Some(offered.map(backup).into_iter().collect::<Vec<_>>());
         let in_use = states.candidate_in_use().cloned().zip(changed.get(&states.claim));
         states.held.extend(in_use.map(|(at, changed)| HeldDataset {
             at,

@@ -236,7 +236,7 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
     objects.insert(VOLUMES, old);
     let record = admit(&objects, &request, &[]).unwrap();
     assert_eq!(
-        Vec::from_iter(record.claims.iter().map(|claim| &*claim.name)),
+        record.claims.iter().map(|claim| &*claim.name).collect::<Vec<_>>(),
         ["b"]
     );
     let operation = StoredOperation::of(record.config_map("x")).unwrap();
@@ -361,7 +361,9 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
         .for_each(|one| set(one, "metadata.resourceVersion", "6"));
     let all = StoredOperation::all(&objects);
     assert_eq!(
-        Vec::from_iter(all.iter().map(|one| (&*one.id, one.record.claims.len()))),
+        all.iter()
+            .map(|one| (&*one.id, one.record.claims.len()))
+            .collect::<Vec<_>>(),
         [("cluster5-1", 2)]
     );
     assert!(
@@ -728,7 +730,7 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
     let mut objects = cluster(&json!({}));
     let ended = |copies: &[&str]| {
         let leftover = |copy: &&str| json!({"node": "m", "place": {"volume": "pvc-a", "copy": copy}, "order": "discard"});
-        let leftovers = Vec::from_iter(copies.iter().map(leftover));
+        let leftovers: Vec<_> = copies.iter().map(leftover).collect();
         operation(
             "x",
             json!({"kind": "move", "phase": "failed", "finished": NOW, "leftovers": leftovers}),

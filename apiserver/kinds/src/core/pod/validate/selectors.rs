@@ -48,7 +48,7 @@ pub(super) fn label_keys(owner: &Value, path: &FieldPath) -> FieldErrors {
         }
     }
     errors.extend(selected_twice(owner, &matching, path));
-    let mismatching = BTreeSet::from_iter(mismatching);
+    let mismatching: BTreeSet<_> = mismatching.into_iter().collect();
     for (index, key) in matching
         .iter()
         .enumerate()

@@ -122,7 +122,7 @@ fn a_client_depends_only_with_a_credential_that_is_still_valid() {
     }
     .clients(&["1".to_owned()].into(), "");
     assert_eq!(
-        Vec::from_iter(found.iter().map(|dependent| &*dependent.name)),
+        found.iter().map(|dependent| &*dependent.name).collect::<Vec<_>>(),
         ["a", "b"]
     );
 }

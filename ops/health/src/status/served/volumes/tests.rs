@@ -23,7 +23,7 @@ fn cluster(node: Option<(&str, Value)>) -> VolumeFacts<'static> {
         json_tree::from_value(json!({"metadata": metadata, "status": status})).expect("a node")
     });
     VolumeFacts {
-        nodes: Vec::from_iter(node).leak(),
+        nodes: node.into_iter().collect::<Vec<_>>().leak(),
         bound: vec![volume],
         claims: [("u".to_owned(), claim)].into(),
         interval: Some("1h".to_owned()),

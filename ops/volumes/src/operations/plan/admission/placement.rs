@@ -103,7 +103,7 @@ impl OperationAdmission<'_> {
                     objects::name(pod).to_owned(),
                 )
             };
-            Vec::from_iter(pods.iter().map(key))
+            pods.iter().map(key).collect::<Vec<_>>()
         };
         let mut arriving = BTreeMap::new();
         for other in self.inputs.operations.iter().map(|other| &other.record) {
@@ -117,7 +117,11 @@ impl OperationAdmission<'_> {
                 );
             }
         }
-        let staying = Vec::from_iter(pods.iter().filter(|pod| !objects::is_being_deleted(pod)).cloned());
+        let staying: Vec<_> = pods
+            .iter()
+            .filter(|pod| !objects::is_being_deleted(pod))
+            .cloned()
+            .collect();
         (self.inputs.filters)(&keys(&staying), &arriving)
     }
 
@@ -134,11 +138,10 @@ impl OperationAdmission<'_> {
             .iter()
             .flat_map(claims_of)
             .filter(|name| !self.record.has_claim(name));
-        let mut preferred = Vec::from_iter(
-            others
-                .filter_map(|name| volumes::bound(self.objects, namespace, &name))
-                .map(host),
-        );
+        let mut preferred: Vec<_> = others
+            .filter_map(|name| volumes::bound(self.objects, namespace, &name))
+            .map(host)
+            .collect();
         preferred.extend(
             staying
                 .iter()
@@ -156,12 +159,11 @@ impl OperationAdmission<'_> {
                     .map(host),
             );
         }
-        let excluded = Vec::from_iter(
-            leaving
-                .iter()
-                .flat_map(|claim| &claim.from)
-                .map(|from| from.host.clone()),
-        );
+        let excluded: Vec<_> = leaving
+            .iter()
+            .flat_map(|claim| &claim.from)
+            .map(|from| from.host.clone())
+            .collect();
         let bytes = leaving
             .iter()
             .fold(0, |sum: u64, claim| sum.saturating_add(claim.bytes));
@@ -180,8 +182,11 @@ impl OperationAdmission<'_> {
                     .filter(|_| str_at(&object, "spec.volumeName").is_empty())
                     .map(str::to_owned)
             });
-        let names =
-            Vec::from_iter(leaving.iter().map(|claim| format!("{namespace}/{}", claim.name))).join(", ");
+        let names = leaving
+            .iter()
+            .map(|claim| format!("{namespace}/{}", claim.name))
+            .collect::<Vec<_>>()
+            .join(", ");
         let Some(name) = self.record.request.chosen_node().cloned().or(selected) else {
             let mut node = self.nodes.choose(&needs, taken, rejected);
             // Only a move has running pods to lose. The others save the data also if its pods must wait.
@@ -212,11 +217,10 @@ impl OperationAdmission<'_> {
     fn host_of_neighbors(&self, leaving: &[ClaimEntry]) -> Option<String> {
         let own = &self.record;
         let from = leaving.iter().find_map(|claim| claim.from.as_ref())?;
-        let used = BTreeSet::from_iter(
-            pods::unfinished(self.objects, &own.namespace)
-                .iter()
-                .flat_map(claims_of),
-        );
+        let used: BTreeSet<_> = pods::unfinished(self.objects, &own.namespace)
+            .iter()
+            .flat_map(claims_of)
+            .collect();
         let records = self.inputs.operations.iter().map(|other| &other.record);
         let neighbors = records
             .filter(|other| other.namespace == own.namespace && other.is_dry_run == own.is_dry_run)

@@ -107,12 +107,11 @@ impl OperationAdmission<'_> {
             return Err(self.refuse_or_wait(failure.clone()));
         }
         let has_listed = |id: &str| is_live(id) && all.get(id).is_some_and(|offer| offer.failure.is_none());
-        let unknown = Vec::from_iter(
-            servers
-                .iter()
-                .filter(|server| !has_listed(&server.id))
-                .map(|server| &*server.name),
-        );
+        let unknown: Vec<_> = servers
+            .iter()
+            .filter(|server| !has_listed(&server.id))
+            .map(|server| &*server.name)
+            .collect();
         if !unknown.is_empty() && offer.destination.is_absolute() {
             self.warn(format!(
                 "the backups on the disks of these servers could not be read: {}",
